@@ -9,7 +9,7 @@ pub fn tls_provider() -> std::sync::Arc<rustls::crypto::CryptoProvider> {
 }
 
 pub mod bulk {
-    use std::io::{Read, Write};
+    use std::io::Read;
 
     use crate::base::error::Error;
     use crate::client::RingClient;
@@ -19,25 +19,15 @@ pub mod bulk {
     use crate::client::bulk::pairs::Pairs;
     use crate::client::bulk::progress::Progress;
     pub use crate::client::bulk::tsv;
-    use crate::client::snapshot::Snapshot;
+    use crate::client::snapshot::{LegacyKeys, restarting};
 
-    /// Does what `storedump` does without options.
-    pub fn dump(client: &RingClient, output: impl Write) -> Result<(), Error> {
-        dump_as(
-            Tsv,
-            false,
-            b"",
-            Source::Store(client, None),
-            output,
-            &Progress::of(None),
-        )
-    }
-
-    /// Does what `storedump --snapshot` does.
-    pub fn dump_snapshot(client: &RingClient, output: impl Write) -> Result<(), Error> {
-        let snapshot = Snapshot::take(client)?;
-        let source = Source::Store(client, Some(&snapshot));
-        dump_as(Tsv, false, b"", source, output, &Progress::of(None))
+    /// Does what `storedump --no-end --prefix PREFIX` does.
+    pub fn dump(client: &RingClient, prefix: &[u8]) -> Result<Vec<u8>, Error> {
+        restarting(|| {
+            let (source, mut dump) = (Source::Store(client, LegacyKeys::Needed), Vec::new());
+            dump_as(Tsv, false, prefix, source, &mut dump, &Progress::of(None))?;
+            Ok(dump)
+        })
     }
 
     /// Does what `storeload` does with a pipe whose first line shows that it is a dump.

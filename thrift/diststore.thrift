@@ -307,7 +307,7 @@ struct KeyRange {
     1: binary prefix,
     2: binary first,
     3: optional binary limit,
-    /** Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`). */
+    /** Read the keys as they were in this snapshot (see `take_snapshot`). */
     4: optional i64 snapshot,
     /**
      * True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
@@ -347,6 +347,16 @@ struct SortedKeys {
     2: optional binary next_key,
     /** True if the node is busy with clients. The caller should pause between pages. */
     3: required bool busy,
+}
+
+/** The reply to `list_pairs`. */
+struct PairPage {
+    /** The keys with their values, in byte order. A value of more than 16 MiB is a link for `read_piece`. */
+    1: required list<ListedKey> pairs,
+    /** The range for the next call. It is absent in the last page. */
+    2: optional KeyRange next_range,
+    /** True if the cluster has legacy nodes. The keys that only they hold are missing. */
+    3: required bool has_legacy,
 }
 
 /** The number of values in one database. */
@@ -1181,6 +1191,13 @@ service Store extends locator.Locator {
      * them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
      */
     KeyPage list_keys(1: binary prefix, 2: binary cursor, 3: i32 limit) throws (1: Refused refused),
+    /**
+     * Works like `list_keys`, but returns the values too, and all pages show the store at one instant. Set only the
+     * `prefix` of the first range. That call takes a snapshot, which holds up all writes for a moment, and the last
+     * page drops it. If a call is refused as ABORTED, the snapshot is lost, and the listing must start again. With
+     * `has_all_databases`, a listing without a prefix goes on with the keys of the Redis databases 1 to 15.
+     */
+    PairPage list_pairs(1: KeyRange range, 2: bool has_all_databases) throws (1: Refused refused),
 
     /**
      * Reads a key like `fetch`, but first waits until its version differs from `version`. For this

@@ -116,14 +116,19 @@ impl RingClient {
         Ok(())
     }
 
-    /// Replaces the link that a scan of a snapshot has returned, if any, by its flat value.
-    pub(super) fn download_listed(&self, listed: &mut ListedKey) -> Result<(), Error> {
-        if let Some(link) = listed.value.as_deref().and_then(Link::within) {
-            let key = &listed.key;
-            listed.value =
-                Some(self.repeat_at_primary(key, |node| self.download(node, key, link))?);
+    /// Replaces the link that a scan of a snapshot has returned by its flat value. Returns false if the key's primary,
+    /// or the node that forwards, cannot send that version.
+    pub(super) fn download_listed(&self, listed: &mut ListedKey) -> Result<bool, Error> {
+        let (key, link) = (&listed.key, listed.value.as_deref().and_then(Link::within));
+        let node = self
+            .primary(key)
+            .unwrap_or_else(|| self.router.topology().contact().clone());
+        match link.map(|link| self.download(&node, key, link)) {
+            Some(Ok(value)) => listed.value = Some(value),
+            Some(Err(e)) if !e.is_unreachable() && !is_unavailable(&e) => return Err(e),
+            Some(Err(_)) | None => return Ok(false),
         }
-        Ok(())
+        Ok(true)
     }
 
     fn download(&self, node: &Location, key: &[u8], link: Link) -> Result<Vec<u8>, Error> {

@@ -4,9 +4,9 @@ use super::ring::RingClient;
 use super::scan::{Scan, list_through_node};
 use crate::base::error::Error;
 use crate::diststore::KeyPage;
-use crate::protocol::databases::is_listed;
 use crate::protocol::scan::list::{PageLimits, list};
 use crate::protocol::scan::network_scan::SETTLE_TIMEOUT;
+use crate::protocol::scan::sorted_scan::SortedScan;
 use crate::sys::Instant;
 
 /// The maximum total size of the keys in one page of a listing, in bytes.
@@ -29,7 +29,11 @@ impl RingClient {
     pub fn list(&self, prefix: &[u8], cursor: &[u8], max_keys: usize) -> Result<KeyPage, Error> {
         let limits = PageLimits::new(max_keys, MAX_LISTED_BYTES);
         let deadline = || Instant::now() + SETTLE_TIMEOUT;
-        match list(self, (prefix, cursor), limits, deadline) {
+        match list(
+            SortedScan::new(self, (prefix, cursor), false),
+            limits,
+            deadline,
+        ) {
             Err(Error::NoPeer(_)) if self.router.is_relayed() => {
                 list_through_node(self, prefix, cursor, max_keys)
             }
@@ -42,18 +46,19 @@ impl RingClient {
         self.list(prefix, cursor, PAGE_OF_MANY)
     }
 
+    /// Returns true if the cluster has legacy nodes, whose own keys no listing includes.
+    pub(crate) fn has_legacy(&self) -> bool {
+        self.router.topology().has_legacy
+    }
+
     /// Counts the keys that start with `prefix`. Like [`list`](RingClient::list), it waits during a rebalance.
     ///
     /// # Errors
     /// Fails in the same cases as [`list`](RingClient::list).
     pub fn count(&self, prefix: &[u8]) -> Result<u64, Error> {
-        let (mut scan, mut count) = (Scan::by_keys(self, prefix, false), 0);
-        while let Some(chunk) = scan.next_chunk()? {
-            let listed = chunk
-                .keys
-                .iter()
-                .filter(|listed| is_listed(&listed.key, prefix));
-            count += listed.count() as u64;
+        let (mut scan, mut count) = (Scan::new(self, prefix, false), 0);
+        while let Some(keys) = scan.next_keys()? {
+            count += keys.len() as u64;
         }
         Ok(count)
     }

@@ -1,12 +1,8 @@
-//! `Scan`: reads all keys with a prefix, from the members if possible and otherwise through one node. Without
-//! a prefix, it reads the keys of all databases.
+//! `Scan`: reads all keys with a prefix in byte order, from the members if possible and otherwise through one node.
 //!
-//! A [`SortedScan`] reads only the keys with the prefix. A [`NetworkScan`] walks through all keys, which is cheaper
-//! if there is no prefix. Both call every member. If the client relays, it lets its node collect pages of keys instead,
-//! and then reads their values.
-//!
-//! A scan can change to the next of these three ways at any point. It then skips the keys and the stripes that it
-//! has already covered, so a key that exists during the whole scan is still read exactly once.
+//! A [`SortedScan`] calls every member. If the client relays, it lets its node collect pages of keys instead, and then
+//! reads their values. A scan can change to that way at any point. It goes on at the same key, so a key that exists
+//! during the whole scan is still read exactly once.
 
 use std::collections::VecDeque;
 use std::mem::replace;
@@ -18,13 +14,12 @@ use super::ring::RingClient;
 use super::topology::{Access, KeyBatch, MAX_BATCH_SIZE};
 use crate::base::batches::fitting;
 use crate::base::error::Error;
-use crate::diststore::{KeyPage, KeyRange, ListedKey, TStoreSyncClient};
-use crate::protocol::databases::MARKER;
+use crate::diststore::{KeyPage, ListedKey, TStoreSyncClient};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
-use crate::protocol::scan::network_scan::{Chunk, NetworkScan, RETRY, SETTLE_TIMEOUT, WARN_AFTER};
+use crate::protocol::scan::network_scan::{RETRY, SETTLE_TIMEOUT, WARN_AFTER};
 use crate::protocol::scan::sorted_scan::SortedScan;
-use crate::protocol::stripes::{STRIPES, stripe_of};
+use crate::protocol::types::Client;
 use crate::sys::{Instant, thread};
 
 /// A scan in progress.
@@ -32,132 +27,76 @@ pub(crate) struct Scan<'a> {
     client: &'a RingClient,
     prefix: &'a [u8],
     with_values: bool,
-    has_all_databases: bool,
-    /// The scan that is used until it fails. `direct` then continues where it has stopped.
+    /// The scan that is used until the client relays.
     sorted: Option<SortedScan<'a, RingClient>>,
-    direct: NetworkScan<'a, RingClient>,
-    /// The state of the listing that has replaced `direct`, if one has.
-    listing: Option<Listing<'a>>,
-}
-
-struct Listing<'a> {
-    prefix: &'a [u8],
-    /// The keys that have been listed but not yet returned.
-    keys: VecDeque<ListedKey>,
-    /// Where the next page starts, or `None` after the last page.
+    /// From then on, the keys that a node has listed but that have not been returned yet.
+    listed: VecDeque<ListedKey>,
+    /// Where the node's next page starts, or `None` after the last page.
     cursor: Option<Vec<u8>>,
 }
 
 impl<'a> Scan<'a> {
     /// Creates a scan of the keys that start with `prefix`. It also reads their values if `with_values` is true.
     pub fn new(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
-        if prefix.is_empty() {
-            Scan::by_stripes(client, prefix, with_values)
-        } else {
-            Scan::by_keys(client, prefix, with_values)
-        }
-    }
-
-    /// Works like [`new`](Scan::new), but an empty prefix needs no right to other databases than 0, and may omit them.
-    pub fn by_keys(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
         Scan {
-            sorted: Some(SortedScan::new(client, (prefix, b""), with_values)),
-            has_all_databases: false,
-            ..Scan::by_stripes(client, prefix, with_values)
-        }
-    }
-
-    /// Works like [`new`](Scan::new), but always walks through the stripes of all keys, which are in ring order.
-    pub fn by_stripes(client: &'a RingClient, prefix: &'a [u8], with_values: bool) -> Scan<'a> {
-        let range = KeyRange {
-            accepts_links: with_values.then_some(true),
-            prefix: Some(prefix.to_vec()),
-            ..KeyRange::default()
-        };
-        let direct = NetworkScan::new(client, range, with_values);
-        Scan {
-            sorted: None,
-            has_all_databases: prefix.is_empty(),
             client,
             prefix,
             with_values,
-            direct,
-            listing: None,
+            sorted: Some(SortedScan::new(client, (prefix, b""), with_values)),
+            listed: VecDeque::new(),
+            cursor: None,
         }
     }
 
-    /// Returns the next keys, or `None` at the end. The stripes of all chunks add up to [`STRIPES`].
+    /// Returns the next keys, or `None` at the end.
     ///
     /// # Errors
     /// Fails in the same cases as [`RingClient::list`].
-    pub fn next_chunk(&mut self) -> Result<Option<Chunk>, Error> {
-        let mut chunk = self.next_with_links()?;
-        if let Some(Chunk { keys, .. }) = chunk.as_mut().filter(|_| self.with_values) {
+    pub fn next_keys(&mut self) -> Result<Option<Vec<ListedKey>>, Error> {
+        let mut next = self.next_with_links()?;
+        if let Some(keys) = &mut next
+            && self.with_values
+        {
             for listed in keys.iter_mut().filter(|listed| needs_pieces(listed)) {
                 self.client.download_latest(listed)?;
             }
             keys.retain(|listed| listed.value.is_some());
         }
-        Ok(chunk)
+        Ok(next)
     }
 
-    /// Works like [`next_chunk`](Scan::next_chunk), but the values that need pieces are links or are missing.
-    fn next_with_links(&mut self) -> Result<Option<Chunk>, Error> {
+    /// Works like [`next_keys`](Scan::next_keys), but the values that need pieces are links or are missing.
+    fn next_with_links(&mut self) -> Result<Option<Vec<ListedKey>>, Error> {
         if let Some(sorted) = &mut self.sorted {
             match sorted.next_keys(usize::MAX, Instant::now() + SETTLE_TIMEOUT) {
-                Ok(keys) => {
-                    // Keys in byte order do not follow the stripes, so all stripes end with the last key.
-                    let stripes = if sorted.next.is_none() { STRIPES } else { 0 };
-                    return Ok(keys.map(|keys| Chunk { keys, stripes }));
-                }
                 Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
-                Err(e) => return Err(e),
+                keys => return keys,
             }
-            self.direct.range.first = sorted.next.take();
+            self.cursor = sorted.next.take();
             self.sorted = None;
         }
-        if self.listing.is_none() {
-            match self.direct.next_chunk(Instant::now() + SETTLE_TIMEOUT) {
-                Err(Error::NoPeer(_)) if self.client.router.is_relayed() => (),
-                chunk => return chunk,
-            }
-        }
-        let first_stripe = self.direct.next_stripe();
-        let listing = self.listing.get_or_insert_with(|| Listing {
-            prefix: self.prefix,
-            keys: VecDeque::new(),
-            cursor: Some(self.direct.range.first.clone().unwrap_or_default()),
-        });
-        if listing.keys.is_empty() {
-            let Some(cursor) = &listing.cursor else {
+        if self.listed.is_empty() {
+            let Some(cursor) = &self.cursor else {
                 return Ok(None);
             };
-            let mut page = list_through_node(self.client, listing.prefix, cursor, usize::MAX)?;
-            page.keys
-                .retain(|listed| stripe_of(Key::new(&listed.key)) >= first_stripe);
-            (listing.keys, listing.cursor) = (page.keys.into(), page.cursor);
-            if listing.cursor.is_none() && listing.prefix.is_empty() && self.has_all_databases {
-                (listing.prefix, listing.cursor) = (MARKER, Some(Vec::new()));
-            }
+            let page = list_through_node(self.client, self.prefix, cursor, usize::MAX)?;
+            (self.listed, self.cursor) = (page.keys.into(), page.cursor);
         }
-        let sizes = listing
-            .keys
+        let sizes = self
+            .listed
             .iter()
             .map(|listed| listed.bytes.max(0) as usize);
         let count = fitting(sizes, MAX_BATCH_SIZE);
-        let mut keys: Vec<ListedKey> = listing.keys.drain(..count).collect();
+        let mut keys: Vec<ListedKey> = self.listed.drain(..count).collect();
         // A key that needs pieces fills a batch by itself.
         if self.with_values && !keys.iter().any(needs_pieces) {
             keys = add_values(self.client, keys)?;
         }
-        // Pages do not follow the stripes, so the remaining stripes are complete only with the last key.
-        let is_last = listing.keys.is_empty() && listing.cursor.is_none();
-        let stripes = if is_last { STRIPES - first_stripe } else { 0 };
-        Ok(Some(Chunk { keys, stripes }))
+        Ok(Some(keys))
     }
 }
 
-fn needs_pieces(listed: &ListedKey) -> bool {
+pub(super) fn needs_pieces(listed: &ListedKey) -> bool {
     listed.bytes > MAX_VALUE as i64
 }
 
@@ -187,20 +126,28 @@ pub(super) fn list_through_node(
     cursor: &[u8],
     max_keys: usize,
 ) -> Result<KeyPage, Error> {
-    let (router, limit) = (
-        &client.router,
-        i32::try_from(max_keys.max(1)).unwrap_or(i32::MAX),
-    );
+    let limit = i32::try_from(max_keys.max(1)).unwrap_or(i32::MAX);
+    collect_through_node(client, |node| {
+        node.list_keys(prefix.to_vec(), cursor.to_vec(), limit)
+    })
+}
+
+/// Makes a call for which any node collects a page from all members, and repeats it as [`list_through_node`] does.
+pub(super) fn collect_through_node<T: Send>(
+    client: &RingClient,
+    collect: impl Fn(&mut Client) -> thrift::Result<T> + Sync,
+) -> Result<T, Error> {
+    let router = &client.router;
     let list = |batch: &KeyBatch<'_>| {
-        let page = router.proxies.call(batch.target.location(), |(node, _)| {
-            node.list_keys(prefix.to_vec(), cursor.to_vec(), limit)
-        })?;
+        let page = router
+            .proxies
+            .call(batch.target.location(), |(node, _)| collect(node))?;
         Ok(vec![Some(page)])
     };
     let (began, mut has_warned) = (Instant::now(), false);
     loop {
         // Any node can collect the page, so the key that selects the node does not matter.
-        let error = match router.retry_until_done(&[Key::new(prefix)], Access::Read, |_| 0, list) {
+        let error = match router.retry_until_done(&[Key::new(b"")], Access::Read, |_| 0, list) {
             Ok((mut pages, failure)) => match pages.pop().flatten() {
                 Some(page) => return Ok(page),
                 None => failure.unwrap_or_else(|| router.no_primary()),

@@ -1,109 +1,156 @@
-//! `Snapshot`: lets scans read all keys as they were at one instant.
+//! Reads the pairs of a store as they were at one instant.
+//!
+//! For the whole store, the client takes a [`snapshot`] and scans all members itself. For a prefix, and if the client
+//! relays, it lets a node do that, because taking a snapshot needs the right to all keys and a call to every member.
 
-use std::time::Duration;
+use std::mem;
 
-use log::debug;
+use log::warn;
 
 use super::ring::RingClient;
+use super::scan::{collect_through_node, needs_pieces};
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::base::parallel::parallel_map_for_client;
-use crate::base::retry::jittered;
-use crate::diststore::{KeyRange, SnapshotStep, TStoreSyncClient};
-use crate::protocol::placement::Placement;
-use crate::protocol::scan::network_scan::{Chunk, Network, NetworkScan, SETTLE_TIMEOUT};
-use crate::sys::{Instant, random_bits, thread};
+use crate::base::refusal::RefusalKind;
+use crate::diststore::{KeyRange, ListedKey, TStoreSyncClient};
+use crate::protocol::placement::Key;
+use crate::protocol::scan::network_scan::{Chunk, NetworkScan, SETTLE_TIMEOUT};
+use crate::protocol::scan::pages::size;
+use crate::protocol::scan::snapshot;
+use crate::protocol::stripes::STRIPES;
+use crate::sys::Instant;
 
-/// The most members that are called at the same time. The writes of the first stay held until the last has replied.
-const PARALLEL: usize = 64;
+/// How often a reader starts with a new snapshot before it gives up.
+const MAX_ATTEMPTS: usize = 10;
 
-/// The pause after an attempt that has failed.
-const RETRY: Duration = Duration::from_secs(1);
+/// The bytes of pairs from a node that make one chunk. A dump sorts each chunk in memory.
+const CHUNK_SIZE: usize = 32 * 1024 * 1024;
 
-/// The members keep what has been overwritten until this is dropped.
-pub(crate) struct Snapshot<'a> {
-    client: &'a RingClient,
-    id: i64,
-    placement: Placement,
+/// Whether a reader accepts that the keys which only legacy nodes hold are missing. Those nodes cannot list their keys.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LegacyKeys {
+    Needed,
+    Skipped,
 }
 
-impl<'a> Snapshot<'a> {
-    /// Takes a snapshot, which holds up the writes of the whole store for a moment.
-    ///
-    /// # Errors
-    /// Fails if the cluster does not settle within two minutes.
-    pub fn take(client: &'a RingClient) -> Result<Snapshot<'a>, Error> {
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
-        loop {
-            let snapshot = Snapshot {
-                client,
-                id: random_bits() as i64,
-                placement: client.placement(),
-            };
-            if !client.reaches_members() || snapshot.placement.is_empty() {
-                let reason = "cannot take a snapshot, because this host cannot connect to all members of the store";
-                return Err(Error::NoPeer(reason.into()));
+/// Runs `read`, which calls [`RingClient::read_snapshot`], and runs it again if its snapshot is lost.
+pub(crate) fn restarting<T>(mut read: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+    for _ in 1..MAX_ATTEMPTS {
+        match read() {
+            Err(e) if e.refusal_kind() == Some(RefusalKind::Aborted) => {
+                warn!("starting again: {e}")
             }
-            // The first step changes nothing, but no writes are held while it connects or finds a member down.
-            let steps = [SnapshotStep::DROP, SnapshotStep::HOLD, SnapshotStep::KEEP];
-            let error = match steps
-                .into_iter()
-                .try_for_each(|step| snapshot.at_all_members(step))
-            {
-                Ok(()) => return Ok(snapshot),
-                Err(error) => error,
-            };
-            drop(snapshot);
-            let is_final =
-                error.is_denied() || (matches!(error, Error::Remote(..)) && !error.is_refused());
-            if is_final || Instant::now() >= deadline {
-                return Err(error);
-            }
-            debug!("retrying the snapshot: {error}");
-            thread::sleep(jittered(RETRY));
+            result => return result,
         }
     }
+    read()
+}
 
-    /// Passes the pairs whose keys start with `prefix` to `visit`.
-    pub fn read(
+impl RingClient {
+    /// Passes the pairs whose keys start with `prefix` to `visit`. Without a prefix, these are the pairs of all
+    /// databases.
+    ///
+    /// # Errors
+    /// Fails with [`RefusalKind::Aborted`] if the snapshot is lost, and in the same cases as [`RingClient::list`].
+    pub(crate) fn read_snapshot(
         &self,
         prefix: &[u8],
+        legacy_keys: LegacyKeys,
         mut visit: impl FnMut(Chunk) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let range = KeyRange {
-            snapshot: Some(self.id),
-            accepts_links: Some(true),
+        let check_legacy = |has_legacy: bool| {
+            if has_legacy && legacy_keys == LegacyKeys::Needed {
+                return Err(Error::Data(
+                    "the cluster has legacy nodes, which cannot list the keys that only they hold: stop them with \
+                     ctrl-C, so that they hand their keys over, or use --skip-legacy to dump all other keys"
+                        .into(),
+                ));
+            }
+            Ok(())
+        };
+        if prefix.is_empty() {
+            match snapshot::take(self, Instant::now() + SETTLE_TIMEOUT) {
+                Err(Error::NoPeer(_)) if self.router.is_relayed() => (),
+                taken => {
+                    let id = taken?;
+                    let read = check_legacy(self.router.refresh().has_legacy)
+                        .and_then(|()| self.scan_members(id, &mut visit));
+                    snapshot::release(self, id);
+                    return read;
+                }
+            }
+        }
+        let mut next = Some(KeyRange {
             prefix: Some(prefix.to_vec()),
             ..KeyRange::default()
-        };
-        let mut scan = NetworkScan::new(self.client, range, true);
-        while let Some(mut chunk) = scan.next_chunk(Instant::now() + SETTLE_TIMEOUT)? {
-            chunk
-                .keys
-                .iter_mut()
-                .try_for_each(|listed| self.client.download_listed(listed))?;
-            visit(chunk)?;
+        });
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        while let Some(range) = next {
+            let mut page = collect_through_node(self, |node| node.list_pairs(range.clone(), true))?;
+            check_legacy(page.has_legacy)?;
+            self.download_all(&mut page.pairs)?;
+            bytes += page.pairs.iter().map(size).sum::<usize>();
+            keys.append(&mut page.pairs);
+            next = page.next_range;
+            if next.is_none() || bytes >= CHUNK_SIZE {
+                // Keys in byte order do not follow the stripes, so all stripes end with the last key.
+                let stripes = if next.is_none() { STRIPES } else { 0 };
+                let keys = mem::take(&mut keys);
+                visit(Chunk { keys, stripes })?;
+                bytes = 0;
+            }
         }
         Ok(())
     }
 
-    fn at_all_members(&self, step: SnapshotStep) -> Result<(), Error> {
-        let members = Vec::from_iter(self.placement.members().map(|member| &member.location));
-        let placement_id = self.placement.id() as i64;
-        let call = |member: &&Location| {
-            self.client.call(member, |node| {
-                node.take_snapshot(placement_id, self.id, step)
-            })
+    fn scan_members(
+        &self,
+        id: i64,
+        mut visit: impl FnMut(Chunk) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let range = KeyRange {
+            snapshot: Some(id),
+            accepts_links: Some(true),
+            ..KeyRange::default()
         };
-        let results = parallel_map_for_client(&members, PARALLEL, call);
-        assert_eq!(results.len(), members.len(), "a thread has panicked");
-        results.into_iter().collect()
+        let mut scan = NetworkScan::new(self, range, true);
+        loop {
+            let mut chunk = match scan.next_chunk(Instant::now() + SETTLE_TIMEOUT) {
+                Ok(Some(chunk)) => chunk,
+                Ok(None) => return Ok(()),
+                Err(Error::Remote(member, thrift::Error::Application(e))) => {
+                    return Err(lost(member, e.message));
+                }
+                // The next attempt goes through a node.
+                Err(Error::NoPeer(why)) if self.router.is_relayed() => {
+                    return Err(lost(self.router.topology().contact().clone(), why));
+                }
+                Err(e) => return Err(e),
+            };
+            self.download_all(&mut chunk.keys)?;
+            visit(chunk)?;
+        }
+    }
+
+    /// Replaces the links among the values of a snapshot by their contents.
+    fn download_all(&self, pairs: &mut [ListedKey]) -> Result<(), Error> {
+        for pair in pairs.iter_mut().filter(|pair| needs_pieces(pair)) {
+            if self.download_listed(pair)? {
+                continue;
+            }
+            // The node no longer holds that version, or never has. Any node can fetch the latest one.
+            let version = pair.version;
+            self.download_latest(pair)?;
+            if pair.version != version {
+                let why = format!("the large value of {} has changed", Key::new(&pair.key));
+                return Err(lost(self.router.topology().contact().clone(), why));
+            }
+        }
+        Ok(())
     }
 }
 
-impl Drop for Snapshot<'_> {
-    fn drop(&mut self) {
-        // A member that misses this drops the snapshot after a while.
-        let _ = self.at_all_members(SnapshotStep::DROP);
-    }
+/// Returns the error that makes a reader start again with a new snapshot.
+fn lost(node: Location, why: String) -> Error {
+    Error::Remote(node, RefusalKind::Aborted.because(why).into())
 }

@@ -2201,7 +2201,7 @@ pub struct KeyRange {
   pub prefix: Option<Vec<u8>>,
   pub first: Option<Vec<u8>>,
   pub limit: Option<Vec<u8>>,
-  /// Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
+  /// Read the keys as they were in this snapshot (see `take_snapshot`).
   pub snapshot: Option<i64>,
   /// True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
   /// such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
@@ -2508,6 +2508,101 @@ impl TSerializable for SortedKeys {
 }
 
 //
+// PairPage
+//
+
+/// The reply to `list_pairs`.
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct PairPage {
+  /// The keys with their values, in byte order. A value of more than 16 MiB is a link for `read_piece`.
+  pub pairs: Vec<ListedKey>,
+  /// The range for the next call. It is absent in the last page.
+  pub next_range: Option<KeyRange>,
+  /// True if the cluster has legacy nodes. The keys that only they hold are missing.
+  pub has_legacy: bool,
+}
+
+impl PairPage {
+  pub fn new<F2>(pairs: Vec<ListedKey>, next_range: F2, has_legacy: bool) -> PairPage where F2: Into<Option<KeyRange>> {
+    PairPage {
+      pairs,
+      next_range: next_range.into(),
+      has_legacy,
+    }
+  }
+}
+
+impl TSerializable for PairPage {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<PairPage> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<ListedKey>> = None;
+    let mut f_2: Option<KeyRange> = None;
+    let mut f_3: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let list_ident = i_prot.read_list_begin()?;
+          let mut val: Vec<ListedKey> = Vec::with_capacity(list_ident.size as usize);
+          for _ in 0..list_ident.size {
+            let list_elem_7 = ListedKey::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_7);
+          }
+          i_prot.read_list_end()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = KeyRange::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        3 => {
+          let val = i_prot.read_bool()?;
+          f_3 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("PairPage.pairs", &f_1)?;
+    verify_required_field_exists("PairPage.has_legacy", &f_3)?;
+    let ret = PairPage {
+      pairs: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      next_range: f_2,
+      has_legacy: f_3.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::List, 1))?;
+    o_prot.write_list_begin(&TListIdentifier::new(TType::Struct, self.pairs.len() as i32))?;
+    for e in &self.pairs {
+      e.write_to_out_protocol(o_prot)?;
+    }
+    o_prot.write_list_end()?;
+    o_prot.write_field_end()?;
+    if let Some(ref fld_var) = self.next_range {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 3))?;
+    o_prot.write_bool(self.has_legacy)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
 // KeyCount
 //
 
@@ -2627,8 +2722,8 @@ impl TSerializable for RingKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_7 = i_prot.read_bytes()?;
-            val.push(list_elem_7);
+            let list_elem_8 = i_prot.read_bytes()?;
+            val.push(list_elem_8);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3161,8 +3256,8 @@ impl TSerializable for RequestCounts {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_8 = i_prot.read_i64()?;
-            val.push(list_elem_8);
+            let list_elem_9 = i_prot.read_i64()?;
+            val.push(list_elem_9);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3385,8 +3480,8 @@ impl TSerializable for TrafficHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TrafficSample> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_9 = TrafficSample::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_9);
+            let list_elem_10 = TrafficSample::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_10);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -3684,8 +3779,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_10 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_10);
+            let list_elem_11 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_11);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -3702,8 +3797,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_11 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_11);
+            let list_elem_12 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_12);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -3724,8 +3819,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_12 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_12);
+            let list_elem_13 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_13);
           }
           i_prot.read_list_end()?;
           f_17 = Some(val);
@@ -3738,9 +3833,9 @@ impl TSerializable for NodeStats {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<String, String> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_13 = i_prot.read_string()?;
-            let map_val_14 = i_prot.read_string()?;
-            val.insert(map_key_13, map_val_14);
+            let map_key_14 = i_prot.read_string()?;
+            let map_val_15 = i_prot.read_string()?;
+            val.insert(map_key_14, map_val_15);
           }
           i_prot.read_map_end()?;
           f_31 = Some(val);
@@ -3753,8 +3848,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_15 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_15);
+            let list_elem_16 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_16);
           }
           i_prot.read_list_end()?;
           f_33 = Some(val);
@@ -3767,8 +3862,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_16 = i_prot.read_string()?;
-            val.push(list_elem_16);
+            let list_elem_17 = i_prot.read_string()?;
+            val.push(list_elem_17);
           }
           i_prot.read_list_end()?;
           f_35 = Some(val);
@@ -3817,8 +3912,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_17 = i_prot.read_string()?;
-            val.push(list_elem_17);
+            let list_elem_18 = i_prot.read_string()?;
+            val.push(list_elem_18);
           }
           i_prot.read_list_end()?;
           f_46 = Some(val);
@@ -3827,8 +3922,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_18 = i_prot.read_string()?;
-            val.push(list_elem_18);
+            let list_elem_19 = i_prot.read_string()?;
+            val.push(list_elem_19);
           }
           i_prot.read_list_end()?;
           f_47 = Some(val);
@@ -3853,8 +3948,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_19 = i_prot.read_string()?;
-            val.push(list_elem_19);
+            let list_elem_20 = i_prot.read_string()?;
+            val.push(list_elem_20);
           }
           i_prot.read_list_end()?;
           f_52 = Some(val);
@@ -3863,8 +3958,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_20 = i_prot.read_string()?;
-            val.push(list_elem_20);
+            let list_elem_21 = i_prot.read_string()?;
+            val.push(list_elem_21);
           }
           i_prot.read_list_end()?;
           f_53 = Some(val);
@@ -3873,8 +3968,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<String> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_21 = i_prot.read_string()?;
-            val.push(list_elem_21);
+            let list_elem_22 = i_prot.read_string()?;
+            val.push(list_elem_22);
           }
           i_prot.read_list_end()?;
           f_54 = Some(val);
@@ -3891,8 +3986,8 @@ impl TSerializable for NodeStats {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<locator::Location> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_22 = locator::Location::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_22);
+            let list_elem_23 = locator::Location::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_23);
           }
           i_prot.read_list_end()?;
           f_57 = Some(val);
@@ -4572,8 +4667,8 @@ impl TSerializable for Copy {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Sum> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_23 = Sum::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_23);
+            let list_elem_24 = Sum::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_24);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -4904,8 +4999,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Rejection> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_24 = Rejection::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_24);
+            let list_elem_25 = Rejection::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_25);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -4922,8 +5017,8 @@ impl TSerializable for ReplicateResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_25 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_25);
+            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_26);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5031,8 +5126,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_26 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_26);
+            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_27);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5041,8 +5136,8 @@ impl TSerializable for Saved {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_27 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_27);
+            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_28);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5154,8 +5249,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_28 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_28);
+            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_29);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5164,8 +5259,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_29 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_29);
+            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_30);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5174,8 +5269,8 @@ impl TSerializable for Gap {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_30 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_30);
+            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_31);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5504,8 +5599,8 @@ impl TSerializable for BaseTerm {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_31 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_31);
+            let list_elem_32 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_32);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5672,8 +5767,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_32 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_32);
+            let list_elem_33 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_33);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -5682,8 +5777,8 @@ impl TSerializable for Branch {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_33 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_33);
+            let list_elem_34 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_34);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5795,8 +5890,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Term> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_34 = Term::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_34);
+            let list_elem_35 = Term::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_35);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -5805,8 +5900,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_35 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_35);
+            let list_elem_36 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_36);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -5815,8 +5910,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<AbsentMember> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_36 = AbsentMember::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_36);
+            let list_elem_37 = AbsentMember::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_37);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -5825,8 +5920,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_37 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_37);
+            let list_elem_38 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_38);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -5835,8 +5930,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Branch> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_38 = Branch::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_38);
+            let list_elem_39 = Branch::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_39);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -5849,8 +5944,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<TermId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_39 = TermId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_39);
+            let list_elem_40 = TermId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_40);
           }
           i_prot.read_list_end()?;
           f_8 = Some(val);
@@ -5859,8 +5954,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_40 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_40);
+            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_41);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -5869,8 +5964,8 @@ impl TSerializable for Lineage {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_41 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_41);
+            let list_elem_42 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_42);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -6246,8 +6341,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_42 = i_prot.read_i64()?;
-            val.push(list_elem_42);
+            let list_elem_43 = i_prot.read_i64()?;
+            val.push(list_elem_43);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6296,8 +6391,8 @@ impl TSerializable for RebalanceStatus {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_43 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_43);
+            let list_elem_44 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_44);
           }
           i_prot.read_list_end()?;
           f_19 = Some(val);
@@ -6607,13 +6702,13 @@ impl TSerializable for PlacementHistory {
           let mut val: Vec<Vec<NodeId>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
             let list_ident = i_prot.read_list_begin()?;
-            let mut list_elem_44: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
+            let mut list_elem_45: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
             for _ in 0..list_ident.size {
-              let list_elem_45 = NodeId::read_from_in_protocol(i_prot)?;
-              list_elem_44.push(list_elem_45);
+              let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
+              list_elem_45.push(list_elem_46);
             }
             i_prot.read_list_end()?;
-            val.push(list_elem_44);
+            val.push(list_elem_45);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -6634,8 +6729,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_46 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_46);
+            let list_elem_47 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_47);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -6652,8 +6747,8 @@ impl TSerializable for PlacementHistory {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Gap> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_47 = Gap::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_47);
+            let list_elem_48 = Gap::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_48);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -6963,9 +7058,9 @@ impl TSerializable for RangeDigests {
           let map_ident = i_prot.read_map_begin()?;
           let mut val: BTreeMap<i32, i64> = BTreeMap::new();
           for _ in 0..map_ident.size {
-            let map_key_48 = i_prot.read_i32()?;
-            let map_val_49 = i_prot.read_i64()?;
-            val.insert(map_key_48, map_val_49);
+            let map_key_49 = i_prot.read_i32()?;
+            let map_val_50 = i_prot.read_i64()?;
+            val.insert(map_key_49, map_val_50);
           }
           i_prot.read_map_end()?;
           f_2 = Some(val);
@@ -7069,8 +7164,8 @@ impl TSerializable for Pull {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_50 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_50);
+            let list_elem_51 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_51);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -7187,8 +7282,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_51 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_51);
+            let list_elem_52 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_52);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7205,8 +7300,8 @@ impl TSerializable for Page {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_52 = i_prot.read_i32()?;
-            val.push(list_elem_52);
+            let list_elem_53 = i_prot.read_i32()?;
+            val.push(list_elem_53);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -7464,8 +7559,8 @@ impl TSerializable for RecentWrites {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<RecentWrite> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_53 = RecentWrite::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_53);
+            let list_elem_54 = RecentWrite::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_54);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7577,8 +7672,8 @@ impl TSerializable for CommittedKeys {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_54 = i_prot.read_bytes()?;
-            val.push(list_elem_54);
+            let list_elem_55 = i_prot.read_bytes()?;
+            val.push(list_elem_55);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -7906,8 +8001,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_55 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_55);
+            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_56);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -7916,8 +8011,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_56 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_56);
+            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_57);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -7930,8 +8025,8 @@ impl TSerializable for Configuration {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Seat> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_57 = Seat::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_57);
+            let list_elem_58 = Seat::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_58);
           }
           i_prot.read_list_end()?;
           f_5 = Some(val);
@@ -8214,8 +8309,8 @@ impl TSerializable for Relayed {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_58 = i_prot.read_i64()?;
-            val.push(list_elem_58);
+            let list_elem_59 = i_prot.read_i64()?;
+            val.push(list_elem_59);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -8417,8 +8512,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_59 = i_prot.read_i64()?;
-            val.push(list_elem_59);
+            let list_elem_60 = i_prot.read_i64()?;
+            val.push(list_elem_60);
           }
           i_prot.read_list_end()?;
           f_9 = Some(val);
@@ -8427,8 +8522,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_60 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_60);
+            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_61);
           }
           i_prot.read_list_end()?;
           f_10 = Some(val);
@@ -8437,8 +8532,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_61 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_61);
+            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_62);
           }
           i_prot.read_list_end()?;
           f_11 = Some(val);
@@ -8447,8 +8542,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_62 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_62);
+            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_63);
           }
           i_prot.read_list_end()?;
           f_12 = Some(val);
@@ -8457,8 +8552,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_63 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_63);
+            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_64);
           }
           i_prot.read_list_end()?;
           f_13 = Some(val);
@@ -8499,8 +8594,8 @@ impl TSerializable for Report {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<NodeId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_64 = NodeId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_64);
+            let list_elem_65 = NodeId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_65);
           }
           i_prot.read_list_end()?;
           f_22 = Some(val);
@@ -8749,8 +8844,8 @@ impl TSerializable for Promises {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_65 = i_prot.read_i64()?;
-            val.push(list_elem_65);
+            let list_elem_66 = i_prot.read_i64()?;
+            val.push(list_elem_66);
           }
           i_prot.read_list_end()?;
           f_6 = Some(val);
@@ -8873,6 +8968,11 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   /// The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
   /// them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
   fn list_keys(&mut self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
+  /// Works like `list_keys`, but returns the values too, and all pages show the store at one instant. Set only the
+  /// `prefix` of the first range. That call takes a snapshot, which holds up all writes for a moment, and the last
+  /// page drops it. If a call is refused as ABORTED, the snapshot is lost, and the listing must start again. With
+  /// `has_all_databases`, a listing without a prefix goes on with the keys of the Redis databases 1 to 15.
+  fn list_pairs(&mut self, range: KeyRange, has_all_databases: bool) -> thrift::Result<PairPage>;
   /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
   /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
   /// 
@@ -9441,6 +9541,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       }
       verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
       let result = StoreListKeysResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn list_pairs(&mut self, range: KeyRange, has_all_databases: bool) -> thrift::Result<PairPage> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Call, self.sequence_number());
+        let call_args = StoreListPairsArgs { range, has_all_databases };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("list_pairs", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreListPairsResult::read_from_in_protocol(self.i_prot_mut())?;
       self.i_prot_mut().read_message_end()?;
       result.ok_or()
     }
@@ -10613,6 +10740,11 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   /// The keys of the Redis databases 1 to 15 start with "@db-k7q2x9vw4m/". Listings and watches include
   /// them only if `prefix` starts with that too. The exception is a `scan` without a prefix.
   fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<KeyPage>;
+  /// Works like `list_keys`, but returns the values too, and all pages show the store at one instant. Set only the
+  /// `prefix` of the first range. That call takes a snapshot, which holds up all writes for a moment, and the last
+  /// page drops it. If a call is refused as ABORTED, the snapshot is lost, and the listing must start again. With
+  /// `has_all_databases`, a listing without a prefix goes on with the keys of the Redis databases 1 to 15.
+  fn handle_list_pairs(&self, range: KeyRange, has_all_databases: bool) -> thrift::Result<PairPage>;
   /// Reads a key like `fetch`, but first waits until its version differs from `version`. For this
   /// comparison, a key without a value has version 0. A deletion and an expiry count as changes.
   /// 
@@ -10797,6 +10929,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_list_keys(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_list_keys(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_list_pairs(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_list_pairs(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_wait_for_change(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_wait_for_change(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -11884,6 +12019,66 @@ impl TStoreProcessFunctions {
               )
             };
             let message_ident = TMessageIdentifier::new("list_keys", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_list_pairs<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreListPairsArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_list_pairs(args.range, args.has_all_databases) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreListPairsResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreListPairsResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("list_pairs", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
             thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
             o_prot.write_message_end()?;
@@ -14200,6 +14395,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       "list_keys" => {
         self.process_list_keys(message_ident.sequence_number, i_prot, o_prot)
       },
+      "list_pairs" => {
+        self.process_list_pairs(message_ident.sequence_number, i_prot, o_prot)
+      },
       "wait_for_change" => {
         self.process_wait_for_change(message_ident.sequence_number, i_prot, o_prot)
       },
@@ -15686,8 +15884,8 @@ impl StoreWriteManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_66 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_66);
+            let list_elem_67 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_67);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15762,8 +15960,8 @@ impl StoreWriteManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_67 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_67);
+            let list_elem_68 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_68);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15831,8 +16029,8 @@ impl StoreUpdateManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_68 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_68);
+            let list_elem_69 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_69);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -15907,8 +16105,8 @@ impl StoreUpdateManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_69 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_69);
+            let list_elem_70 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_70);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -15976,8 +16174,8 @@ impl StoreFetchManyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_70 = i_prot.read_bytes()?;
-            val.push(list_elem_70);
+            let list_elem_71 = i_prot.read_bytes()?;
+            val.push(list_elem_71);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16052,8 +16250,8 @@ impl StoreFetchManyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_71 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_71);
+            let list_elem_72 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_72);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16125,8 +16323,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Comparison> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_72 = Comparison::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_72);
+            let list_elem_73 = Comparison::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_73);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16135,8 +16333,8 @@ impl StoreWriteAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_73 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_73);
+            let list_elem_74 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_74);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -16288,8 +16486,8 @@ impl StoreFetchAtomicallyArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_74 = i_prot.read_bytes()?;
-            val.push(list_elem_74);
+            let list_elem_75 = i_prot.read_bytes()?;
+            val.push(list_elem_75);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -16364,8 +16562,8 @@ impl StoreFetchAtomicallyResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_75 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_75);
+            let list_elem_76 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_76);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -16533,6 +16731,142 @@ impl StoreListKeysResult {
     }
     i_prot.read_struct_end()?;
     let ret = StoreListKeysResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 0))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreListPairsArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreListPairsArgs {
+  range: KeyRange,
+  has_all_databases: bool,
+}
+
+impl StoreListPairsArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreListPairsArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<KeyRange> = None;
+    let mut f_2: Option<bool> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = KeyRange::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = i_prot.read_bool()?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreListPairsArgs.range", &f_1)?;
+    verify_required_field_exists("StoreListPairsArgs.has_all_databases", &f_2)?;
+    let ret = StoreListPairsArgs {
+      range: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      has_all_databases: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+    self.range.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 2))?;
+    o_prot.write_bool(self.has_all_databases)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreListPairsResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreListPairsResult {
+  result_value: Option<PairPage>,
+  refused: Option<Refused>,
+}
+
+impl StoreListPairsResult {
+  fn ok_or(self) -> thrift::Result<PairPage> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreListPairs"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreListPairsResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<PairPage> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = PairPage::read_from_in_protocol(i_prot)?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreListPairsResult {
       result_value: f_0,
       refused: f_1,
     };
@@ -18129,8 +18463,8 @@ impl StoreWriteAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Write> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_76 = Write::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_76);
+            let list_elem_77 = Write::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_77);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18275,8 +18609,8 @@ impl StoreUpdateAsPrimaryArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Update> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_77 = Update::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_77);
+            let list_elem_78 = Update::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_78);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -18825,8 +19159,8 @@ impl StoreReplicateArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Copy> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_78 = Copy::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_78);
+            let list_elem_79 = Copy::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_79);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -19105,8 +19439,8 @@ impl StoreRecallWritesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteId> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_79 = WriteId::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_79);
+            let list_elem_80 = WriteId::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_80);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19181,8 +19515,8 @@ impl StoreRecallWritesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<WriteResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_80 = WriteResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_80);
+            let list_elem_81 = WriteResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_81);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -19252,8 +19586,8 @@ impl StoreFetchAsOwnerArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_81 = i_prot.read_bytes()?;
-            val.push(list_elem_81);
+            let list_elem_82 = i_prot.read_bytes()?;
+            val.push(list_elem_82);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -19337,8 +19671,8 @@ impl StoreFetchAsOwnerResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<ReadResult> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_82 = ReadResult::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_82);
+            let list_elem_83 = ReadResult::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_83);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20457,8 +20791,8 @@ impl StoreCountKeysResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyCount> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_83 = KeyCount::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_83);
+            let list_elem_84 = KeyCount::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_84);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -20952,8 +21286,8 @@ impl StoreTakeTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_84 = i_prot.read_bytes()?;
-            val.push(list_elem_84);
+            let list_elem_85 = i_prot.read_bytes()?;
+            val.push(list_elem_85);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21095,8 +21429,8 @@ impl StoreEndTurnsArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_85 = i_prot.read_bytes()?;
-            val.push(list_elem_85);
+            let list_elem_86 = i_prot.read_bytes()?;
+            val.push(list_elem_86);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21214,8 +21548,8 @@ impl StoreDeliverArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusMessage> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_86 = BusMessage::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_86);
+            let list_elem_87 = BusMessage::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_87);
           }
           i_prot.read_list_end()?;
           f_4 = Some(val);
@@ -21301,8 +21635,8 @@ impl StoreDeliverResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<BusAnswer> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_87 = BusAnswer::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_87);
+            let list_elem_88 = BusAnswer::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_88);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21491,8 +21825,8 @@ impl StoreClearTombstonesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_88 = i_prot.read_i64()?;
-            val.push(list_elem_88);
+            let list_elem_89 = i_prot.read_i64()?;
+            val.push(list_elem_89);
           }
           i_prot.read_list_end()?;
           f_2 = Some(val);
@@ -21622,8 +21956,8 @@ impl StoreVetArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<KeyValue> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_89 = KeyValue::read_from_in_protocol(i_prot)?;
-            val.push(list_elem_89);
+            let list_elem_90 = KeyValue::read_from_in_protocol(i_prot)?;
+            val.push(list_elem_90);
           }
           i_prot.read_list_end()?;
           f_3 = Some(val);
@@ -21708,8 +22042,8 @@ impl StoreVetResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i32> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_90 = i_prot.read_i32()?;
-            val.push(list_elem_90);
+            let list_elem_91 = i_prot.read_i32()?;
+            val.push(list_elem_91);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);
@@ -21899,8 +22233,8 @@ impl StoreIdleTimesArgs {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<Vec<u8>> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_91 = i_prot.read_bytes()?;
-            val.push(list_elem_91);
+            let list_elem_92 = i_prot.read_bytes()?;
+            val.push(list_elem_92);
           }
           i_prot.read_list_end()?;
           f_1 = Some(val);
@@ -21971,8 +22305,8 @@ impl StoreIdleTimesResult {
           let list_ident = i_prot.read_list_begin()?;
           let mut val: Vec<i64> = Vec::with_capacity(list_ident.size as usize);
           for _ in 0..list_ident.size {
-            let list_elem_92 = i_prot.read_i64()?;
-            val.push(list_elem_92);
+            let list_elem_93 = i_prot.read_i64()?;
+            val.push(list_elem_93);
           }
           i_prot.read_list_end()?;
           f_0 = Some(val);

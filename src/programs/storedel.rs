@@ -51,6 +51,9 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 
+    #[command(flatten)]
+    text: cli::TextOptions,
+
     /// Delete all keys that start with PREFIX
     ///
     /// The command asks for confirmation first. Without a terminal, you must also pass --yes.
@@ -92,7 +95,7 @@ pub fn main() -> ExitCode {
             Some(prefix) => delete_prefix(&client, prefix.as_bytes(), options.yes, &deleted),
             None => delete_named(
                 &client,
-                &cli::keys(options.key, options.keys_from)?,
+                &options.text.keys(options.key, options.keys_from)?,
                 &deleted,
             ),
         };

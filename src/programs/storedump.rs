@@ -1,33 +1,35 @@
 //! `storedump`: exports all key-value pairs of a store, in a format that `storeload` or Redis reads.
 
+mod output;
+
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::os::unix::ffi::OsStringExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use clap::{Parser, ValueEnum};
+use log::warn;
+
+use self::output::{Spool, replace};
 use crate::base::error::Error;
 use crate::client::bulk::dump::{DumpFormat, Source, dump_as, is_empty_dump};
 use crate::client::bulk::progress::Progress;
 use crate::client::bulk::redis_commands;
 use crate::client::local_scan::{ReadPage, pages_of};
 use crate::client::ring::RingClient;
-use crate::client::snapshot::Snapshot;
+use crate::client::snapshot::LegacyKeys;
 use crate::programs::cli::{self, ClientOptions};
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::STRIPES;
-use crate::sys::sync_all;
-use clap::{Parser, ValueEnum};
-use log::warn;
-use nix::errno::Errno;
 
 /// The number of bytes that are read to see whether a file is an empty dump. Such a dump is much shorter.
 const PEEKED_BYTES: u64 = 1024;
 
 const EXAMPLES: &[&str] = &[
-    "storedump --snapshot --end backup.tsv",
+    "storedump backup.tsv",
     "storedump --local -h localhost:9901 rescued.tsv",
 ];
 
@@ -37,8 +39,11 @@ const EXAMPLES: &[&str] = &[
 /// the key on the ring. Special bytes are escaped as \t, \n, \r, \\, or \x followed by two hexadecimal
 /// digits.
 ///
-/// Without --snapshot, nodes may join and leave during the dump, and a pair that is written or deleted while the
-/// command runs may or may not be included.
+/// The dump shows the store at one instant, so it has all or none of each transaction. All writes to the store wait
+/// for less than a second at the start. If a node joins, leaves or fails meanwhile, the dump starts again.
+///
+/// `storeload` refuses a dump in the default format that has been cut off. For that, a FILE gets the two lines of
+/// --end. On stdout there is one line for each key, and the first ends with a tab and `pairs=N`.
 #[derive(Parser)]
 #[command(name = "storedump", version, disable_help_flag = true)]
 #[command(after_help = cli::after_help(EXAMPLES, cli::STATUSES))]
@@ -46,8 +51,8 @@ struct Options {
     /// File to write, or `-` for stdout [default: stdout]
     ///
     /// The dump goes to a temporary file in the same directory, which replaces FILE once it is complete.
-    /// A failed dump therefore leaves FILE unchanged. If the directory does not allow a temporary file,
-    /// FILE is overwritten directly.
+    /// A failed dump therefore leaves FILE unchanged. A new FILE is for its owner alone. For stdout, a dump of more
+    /// than 64 MiB waits in TMPDIR until it is complete.
     file: Option<PathBuf>,
 
     /// Export only the keys that start with PREFIX [default: export all keys]
@@ -60,25 +65,37 @@ struct Options {
     #[arg(long, value_enum, ignore_case = true)]
     format: Option<DumpFormat>,
 
-    /// Mark the end, so that `storeload` detects truncation
+    /// Add a first and a last line that mark the dump
     ///
-    /// The end marker is a last line that contains the number of key-value pairs. The first line of the file
-    /// announces the marker. `storeload` refuses the file if it has been cut off.
+    /// `storeload` then refuses the file if it has been cut off, also in the formats csv and json. This is the default
+    /// for a FILE in the format tsv.
     #[arg(long)]
     end: bool,
 
-    /// Export the pairs as they were at one instant
+    /// Write only the pairs, without marks
     ///
-    /// The dump then has all or none of each transaction. All writes to the store wait for less than a second at the
-    /// start. The dump fails if a node joins, leaves or fails meanwhile. It needs the right to read all keys.
+    /// Use this option if you filter the lines, or if their reader expects no mark.
+    #[arg(long, conflicts_with = "end")]
+    no_end: bool,
+
+    /// Has no effect
+    ///
+    /// Every dump is a snapshot. The option is accepted so that existing command lines keep working.
+    #[arg(long = "snapshot", conflicts_with = "local", hide_short_help = true)]
+    _snapshot: bool,
+
+    /// Leave out the keys that only legacy nodes hold
+    ///
+    /// A legacy node (the Python program of 2009) cannot list its keys. Without this option, the dump therefore fails
+    /// while such a node is a member.
     #[arg(long)]
-    snapshot: bool,
+    skip_legacy: bool,
 
     /// Export what one node holds, even without a majority
     ///
     /// Name the node with -h. It need not be serving, and no other node is asked. Its pairs may be stale, and they are
     /// only a part of the store if the cluster has more nodes than replicas.
-    #[arg(long, conflicts_with = "snapshot")]
+    #[arg(long)]
     local: bool,
 
     /// Replace FILE even if there are no keys to export
@@ -94,61 +111,79 @@ struct Options {
 
 /// Runs the command and returns its exit status.
 pub fn main() -> ExitCode {
-    super::run(|options: Options| {
-        let file = options.file.clone().filter(|file| file.as_os_str() != "-");
-        if let Some(name) = file.as_deref().and_then(Path::to_str) {
-            if name.starts_with("redis://") || name.starts_with("rediss://") {
-                let advice = "to copy the store to Redis, run \
-                              `storedump --format redis-eval | redis-cli -u URL --pipe`";
-                return Err(Error::Usage(advice.into()));
+    super::run(|options: Options| cli::until_closed(run(&options)))
+}
+
+fn run(options: &Options) -> Result<(), Error> {
+    let file = options
+        .file
+        .as_deref()
+        .filter(|file| file.as_os_str() != "-");
+    if let Some(name) = file.and_then(Path::to_str) {
+        if name.starts_with("redis://") || name.starts_with("rediss://") {
+            let advice = "to copy the store to Redis, run `storedump --format redis-eval | redis-cli -u URL --pipe`";
+            return Err(Error::Usage(advice.into()));
+        }
+        warn_if_not_meant_as_file(name, options.prefix.is_some());
+    }
+    let format = options.format.unwrap_or_else(|| default_format(file));
+    let is_redis = format.is_redis();
+    if options.end && is_redis {
+        warn!("--end is ignored, because the redis format has no end marker");
+    }
+    // A device or a pipe cannot be replaced, and is written like stdout.
+    let replaced = file.filter(|file| !file.metadata().is_ok_and(|found| !found.is_file()));
+    let needs_mark = format == DumpFormat::Tsv && !options.no_end;
+    let has_markers = options.end && !is_redis || needs_mark && replaced.is_some();
+    // While a command is unfinished on stdout, `redis-cli` notices a failure.
+    let begins_command = is_redis && file.is_none();
+    if begins_command {
+        cli::print(&[redis_commands::BEGIN.as_bytes()])?;
+    }
+
+    let connection = connect(options)?;
+    let source = match &connection {
+        Connection::Store(client) if options.skip_legacy => {
+            Source::Store(client, LegacyKeys::Skipped)
+        }
+        Connection::Store(client) => Source::Store(client, LegacyKeys::Needed),
+        Connection::Node(read_page) => Source::Node(read_page),
+    };
+    let prefix = options.prefix.as_deref().unwrap_or_default().as_bytes();
+    let progress = Progress::of(Some(STRIPES as u64));
+    let dump = |output: &mut dyn Write| {
+        progress.restart();
+        let dumped = dump_as(format, has_markers, prefix, source, output, &progress)?;
+        if dumped.pairs == 0 {
+            cli::warn_if_pattern(prefix);
+            if let Some(path) = replaced.filter(|path| !options.allow_empty && may_hold_data(path))
+            {
+                return Err(nothing_to_dump(path, prefix));
             }
-            warn_if_not_meant_as_file(name, options.prefix.is_some());
         }
-        let connection = match (options.format, &file) {
-            (Some(format), None) if format.is_redis() => connect_within_command(&options)?,
-            _ => connect(&options)?,
-        };
-        let mut source = match &connection {
-            Connection::Store(client) => Source::Store(client, None),
-            Connection::Node(read_page) => Source::Node(read_page),
-        };
-        let prefix = options.prefix.unwrap_or_default().into_vec();
-        // The check comes before the dump, because some files can only be overwritten in place.
-        if let Some(path) = &file
-            && !options.allow_empty
-            && may_hold_data(path)
-            && !source.has_keys(&prefix)?
-        {
-            cli::warn_if_pattern(&prefix);
-            return Err(nothing_to_dump(path, &prefix));
+        Ok(dumped)
+    };
+    if let Some(path) = replaced {
+        return progress.shown_while(|| replace(path, &dump));
+    }
+
+    let mut stream: Box<dyn Write> = match file {
+        None => Box::new(cli::stdout()?),
+        Some(path) => {
+            let failed = |e| Error::Usage(format!("cannot write {}: {e}", path.display()));
+            Box::new(OpenOptions::new().write(true).open(path).map_err(failed)?)
         }
-        let format = options
-            .format
-            .unwrap_or_else(|| default_format(file.as_deref()));
-        let is_marked = options.end && !format.is_redis();
-        if options.end && !is_marked {
-            warn!("--end is ignored, because the redis format has no end marker");
-        }
-        let progress = Progress::of(Some(STRIPES as u64));
-        let snapshot;
-        if options.snapshot
-            && let Connection::Store(client) = &connection
-        {
-            snapshot = Snapshot::take(client)?;
-            source = Source::Store(client, Some(&snapshot));
-        }
-        let dump = |output: &mut dyn Write| {
-            progress.shown_while(|| dump_as(format, is_marked, &prefix, source, output, &progress))
-        };
-        cli::until_closed(match file {
-            None => dump(&mut BufWriter::new(cli::stdout()?)),
-            Some(path) => replace(&path, dump),
-        })?;
-        if progress.keys() == 0 {
-            cli::warn_if_pattern(&prefix);
-        }
-        Ok(())
-    })
+    };
+    let mut spool = progress.shown_while(|| Spool::fill(&dump))?;
+    if begins_command {
+        stream
+            .write_all(redis_commands::END.as_bytes())
+            .map_err(Error::Output)?;
+    }
+    spool
+        .send(stream, needs_mark && !has_markers)
+        .map_err(Error::Output)?;
+    spool.dumped.check()
 }
 
 /// What the command reads from.
@@ -171,14 +206,6 @@ fn connect(options: &Options) -> Result<Connection, Error> {
          than replicas"
     );
     Ok(Connection::Node(Box::new(pages_of(&dialer, node))))
-}
-
-/// Connects to the store while a Redis command is unfinished on stdout, so that `redis-cli` notices a failure.
-fn connect_within_command(options: &Options) -> Result<Connection, Error> {
-    cli::print(&[redis_commands::BEGIN.as_bytes()])?;
-    let connection = connect(options)?;
-    cli::print(&[redis_commands::END.as_bytes()])?;
-    Ok(connection)
 }
 
 /// Returns true if `path` is a regular file, unless the file is known to be empty or to be an empty dump.
@@ -235,61 +262,4 @@ fn default_format(file: Option<&Path>) -> DumpFormat {
         );
     }
     DumpFormat::Tsv
-}
-
-/// Writes the dump to a temporary file next to `path`, syncs it to disk and renames it to `path`. A failed dump
-/// therefore leaves the previous dump intact. A device or a pipe is written directly.
-fn replace(
-    path: &Path,
-    dump: impl FnOnce(&mut dyn Write) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let failed = |e| Error::Usage(format!("cannot write {}: {e}", path.display()));
-    if path.metadata().is_ok_and(|found| !found.is_file()) {
-        return dump(&mut OpenOptions::new().write(true).open(path).map_err(failed)?);
-    }
-    // Resolve symbolic links, so that the rename replaces the target of a link and not the link itself.
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let mut name = path.clone().into_os_string();
-    name.push(format!(".{}.partial", std::process::id()));
-    let partial = name.clone();
-    let _undo = cli::undo_at_end(move || {
-        // After a successful dump the file has been renamed, so this call is expected to fail.
-        let _ = fs::remove_file(partial);
-    });
-    let mut file = match File::create(&name) {
-        Err(e) if is_forbidden(&e) => {
-            let mut file = File::create(&path).map_err(failed)?;
-            warn!(
-                "writing {} in place, because a temporary file cannot be created in its directory: {e}",
-                path.display()
-            );
-            dump(&mut file)?;
-            return sync_all(&file).map_err(Error::Output);
-        }
-        created => created.map_err(failed)?,
-    };
-    if let Ok(last) = path.metadata() {
-        file.set_permissions(last.permissions()).map_err(failed)?;
-    }
-    dump(&mut file)?;
-    sync_all(&file).map_err(Error::Output)?;
-    match fs::rename(&name, &path) {
-        Err(e) if is_forbidden(&e) => copy(name.as_ref(), &path).map_err(Error::Output),
-        renamed => renamed.map_err(Error::Output),
-    }
-}
-
-/// Returns true if the error means that the file is a mount point or that its directory cannot be modified. Only
-/// these errors justify overwriting the previous dump in place. A full disk does not.
-fn is_forbidden(error: &io::Error) -> bool {
-    use Errno::{EACCES, EBUSY, EPERM, EROFS, EXDEV};
-    let errno = error.raw_os_error().map(Errno::from_raw);
-    matches!(errno, Some(EACCES | EBUSY | EPERM | EROFS | EXDEV))
-}
-
-/// Copies the finished dump into a target that cannot be replaced by renaming, such as a bind mount.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
-    let (mut from, mut to) = (File::open(from)?, File::create(to)?);
-    io::copy(&mut from, &mut to)?;
-    sync_all(&to)
 }

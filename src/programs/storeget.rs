@@ -58,6 +58,9 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     keys_from: Option<PathBuf>,
 
+    #[command(flatten)]
+    text: cli::TextOptions,
+
     /// Keys to read, which may contain any bytes
     #[arg(required_unless_present = "keys_from")]
     key: Vec<OsString>,
@@ -78,7 +81,7 @@ pub fn main() -> ExitCode {
             Some((dialer, peer)) => StoreClient::of(dialer.clone(), vec![peer.clone()]),
             None => options.client.store()?,
         };
-        let keys = cli::keys(options.key, options.keys_from)?;
+        let keys = options.text.keys(options.key, options.keys_from)?;
         let mut status = ExitCode::SUCCESS;
         for key in &keys {
             let began = Instant::now();

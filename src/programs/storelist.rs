@@ -11,6 +11,7 @@ use crate::client::{Change, RingClient};
 use crate::diststore::ListedKey;
 use crate::programs::cli::{self, ClientOptions};
 use clap::Parser;
+use log::warn;
 use serde_json::json;
 
 const EXAMPLES: &[&str] = &["storelist --long session:"];
@@ -66,6 +67,11 @@ pub fn main() -> ExitCode {
         let prefix = options.prefix.take().unwrap_or_default().into_vec();
         if options.watch {
             return watch(&client, &prefix, &options);
+        }
+        if client.has_legacy() {
+            warn!(
+                "the keys that only legacy nodes hold are missing, because those nodes cannot list them"
+            );
         }
         if options.count {
             let count = client.count(&prefix)?;

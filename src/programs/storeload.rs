@@ -10,11 +10,10 @@ use std::io::{Read, Seek, SeekFrom};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use log::{Level, error, log, warn};
+use log::{Level, error, log};
 
 use crate::base::error::Error;
 use crate::base::plural::counted;
-use crate::client::bulk::attributes::Refuted;
 use crate::client::bulk::load::{Stopped, Writes, store};
 use crate::client::bulk::pairs::Pairs;
 use crate::client::bulk::progress::Progress;
@@ -47,21 +46,19 @@ pub fn main() -> ExitCode {
             return report(&mut writes(Pairs::open(file, &reading, sampled)?));
         };
         let interrupted = cli::say_if_interrupted(|| "stored nothing".into());
-        let (mut total, mut length, mut refuted) = (None, u64::MAX, Refuted::default());
+        let (mut total, mut length) = (None, u64::MAX);
         if is_file {
             let start = file.stream_position().map_err(Error::Io)?;
             let again = file.try_clone().map_err(Error::Io)?;
             let mut checked = writes(Pairs::open(again, &reading, sampled)?);
             tell_format(&checked.pairs);
             total = Some(check(&mut checked, options.skip_bad)?.1);
-            refuted = checked.pairs.refuted();
             // Load only the part that was checked, in case the file is still growing.
             length = file.stream_position().map_err(Error::Io)? - start;
             file.seek(SeekFrom::Start(start)).map_err(Error::Io)?;
         }
         let mut writes = writes(Pairs::open(file.take(length), &reading, sampled)?);
         writes.skips_bad = options.skip_bad;
-        writes.pairs.dismiss(refuted);
         if !is_file {
             tell_format(&writes.pairs);
         }
@@ -80,10 +77,8 @@ fn level_of(pairs: &Pairs<'_>) -> Level {
     }
 }
 
-/// Logs the detected format and any warnings about it.
 fn tell_format(pairs: &Pairs<'_>) {
     log!(level_of(pairs), "reading {}", pairs.description);
-    pairs.warnings.iter().for_each(|warning| warn!("{warning}"));
 }
 
 /// Validates the whole input without storing anything. Returns the number of writes and their total size in bytes.
@@ -109,15 +104,7 @@ fn check(writes: &mut Writes<'_>, allows_bad: bool) -> Result<(u64, u64), Error>
 /// Implements `--check`: prints the detected format and validates the input.
 fn report(writes: &mut Writes<'_>) -> Result<ExitCode, Error> {
     cli::print(&[writes.pairs.description.as_bytes(), b"\n"])?;
-    writes
-        .pairs
-        .warnings
-        .iter()
-        .for_each(|warning| warn!("{warning}"));
     let (count, _) = check(writes, false)?;
-    // A load of the file would know from its first pass which fields to ignore.
-    let refuted = writes.pairs.refuted();
-    writes.pairs.dismiss(refuted);
     writes.warn();
     cli::print(&[counted(count, "pair").as_bytes(), b", no bad line\n"])?;
     Ok(ExitCode::SUCCESS)

@@ -44,6 +44,7 @@ macro_rules! later_store_methods {
             handle_write_atomically(Vec<diststore::Comparison>, Vec<diststore::Write>, diststore::WriteId) -> diststore::TransactionResult;
             handle_fetch_atomically(Vec<Vec<u8>>) -> Vec<diststore::ReadResult>;
             handle_list_keys(Vec<u8>, Vec<u8>, i32) -> diststore::KeyPage;
+            handle_list_pairs(diststore::KeyRange, bool) -> diststore::PairPage;
             handle_wait_for_change(Vec<u8>, i64, i32) -> diststore::ReadResult;
             handle_wait_for_prefix(Vec<u8>, Vec<u8>, i32) -> diststore::ChangedKeys;
             handle_wait_for_lock(Vec<u8>, i64, i32, bool) -> bool;

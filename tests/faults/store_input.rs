@@ -409,6 +409,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "clear_tombstones",
         "vet",
         "list_keys",
+        "list_pairs",
         "scan",
         "write_as_primary",
         "replicate",

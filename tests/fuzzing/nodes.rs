@@ -219,6 +219,7 @@ impl RunningStore {
                     "take_turn",
                     "take_turns",
                     "take_snapshot",
+                    "list_pairs",
                 ],
             },
             fast_path: handler.fast_path(),
@@ -296,6 +297,7 @@ pub fn joiner() -> Box<dyn Decoder> {
         "fetch_atomically",
         "write_atomically",
         "list_keys",
+        "list_pairs",
         "write_as_primary",
         "recall_writes",
     ];

@@ -112,6 +112,7 @@ impl Replies {
             "tunnel" => client.tunnel(Default::default()).map(drop),
             "declare_gone" => client.declare_gone(Default::default()).map(drop),
             "check_admin" => client.check_admin(),
+            "trust_list" => client.trust_list().map(drop),
             "network_time" => client.network_time().map(drop),
             "health_probe" => client.health_probe(Vec::new()).map(drop),
             "health_examine" => client
@@ -173,6 +174,7 @@ impl Replies {
             "forget_directories" => client.forget_directories(),
             "deliver" => client.deliver(0, 0, 0, Vec::new()).map(drop),
             "wait_for_commits" => client.wait_for_commits(Vec::new(), 0, 0).map(drop),
+            "list_pairs" => client.list_pairs(Default::default(), true).map(drop),
             "list_keys" => client.list_keys(Vec::new(), Vec::new(), 1).map(drop),
             "scan" => client
                 .scan(0, Default::default(), Default::default(), true)

@@ -351,6 +351,8 @@ fn requests() -> Vec<Seed> {
         request("tunnel", |c| c.tunnel(location(9902))),
         request("declare_gone", |c| c.declare_gone(location(9903))),
         request("check_admin", |c| c.check_admin()),
+        request("trust_list", |c| c.trust_list()),
+        request("list_pairs", |c| c.list_pairs(snapshot_range(), true)),
         request("network_time", |c| c.network_time()),
         request("events", |c| c.events(-1, 1_000)),
         request("get", |c| c.get(key())),
@@ -672,6 +674,17 @@ fn replies() -> Vec<Seed> {
             &[ReadResult::new(value(), VERSION, EXPIRES_AT)],
         ),
         empty_reply("check_admin"),
+        record(
+            "trust_list",
+            &thrifty_p2p::locator::TrustList::new(
+                vec!["192.0.2.0/24".to_owned()],
+                Location::new("127.0.0.1".to_owned(), 1),
+            ),
+        ),
+        record(
+            "list_pairs",
+            &thrifty_p2p::diststore::PairPage::new(vec![listed()], snapshot_range(), false),
+        ),
         empty_reply("retire"),
         empty_reply("forget_directories"),
         reply("idle_times", TType::List, &|o| {
@@ -851,4 +864,12 @@ fn lines() -> Vec<Seed> {
     ]
     .map(|(name, text)| (name.to_owned(), text.to_vec()))
     .into()
+}
+
+fn snapshot_range() -> KeyRange {
+    KeyRange {
+        prefix: Some(b"key".into()),
+        snapshot: Some(7),
+        ..KeyRange::default()
+    }
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::common::legacy::{LegacyNode, wait_for_rings};
 use crate::common::network::print_time;
-use crate::common::{NodeProcess, SOON, eventually, run};
+use crate::common::{NodeProcess, SOON, ended, eventually, run};
 use thrifty_p2p::client::StoreClient;
 use thrifty_p2p::diststore::{StoreSyncClient, TStoreSyncClient};
 use thrifty_p2p::location::Location;
@@ -152,4 +152,18 @@ fn a_legacy_store_that_joins_later_gets_the_keys_it_owns() {
     wait_for_rings(&[&a, &b], &[&x]);
     wait_for_owned(&x, &a, &pairs);
     check_readable(&[&a, &b], &pairs);
+}
+
+#[test]
+fn a_dump_fails_beside_a_legacy_node_unless_it_may_lack_that_nodes_keys() {
+    let legacy = LegacyNode::start_store(None);
+    let node = join_store(&legacy.location, &[], &[&legacy]);
+    put_through(&[&node], &some_pairs());
+    for prefix in ["", "key"] {
+        let options = ["-h", node.at(), "--prefix", prefix];
+        let (status, why) = ended(&run("storedump", &options));
+        assert!(status == Some(4) && why.contains("--skip-legacy"), "{why}");
+        let dump = run("storedump", &[&options[..], &["--skip-legacy"]].concat());
+        assert_eq!(String::from_utf8_lossy(&dump.stdout).lines().count(), 40);
+    }
 }

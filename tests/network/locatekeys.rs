@@ -85,7 +85,11 @@ fn a_node_of_the_library_has_the_share_that_the_command_prints() {
 fn shares_are_those_of_the_owners_also_with_copies_and_tags() {
     let nodes = three();
     let peer = nodes[0].at();
-    assert!(lines(peer, &["--mine"]).iter().eq(files().lines()));
+    assert!(
+        lines(peer, &["--mine", "--min-nodes=3"])
+            .iter()
+            .eq(files().lines())
+    );
     for (option, sharing, total) in [
         ("--copies=1", 3, 1000),
         ("--copies=2", 3, 2000),
@@ -100,7 +104,10 @@ fn shares_are_those_of_the_owners_also_with_copies_and_tags() {
         let all = lines(peer, &options);
         let sizes = nodes.each_ref().map(|node| {
             let named = format!("localhost:{}", node.location.port());
-            let share = lines(node.at(), &[&options[..], &["--of", &named]].concat());
+            let share = lines(
+                node.at(),
+                &[&options[..], &["--min-nodes=1", "--of", &named]].concat(),
+            );
             let pairs = all.iter().flat_map(|line| line.split_once('\t'));
             let owned = pairs.filter(|(owners, _)| owners.contains(node.at()));
             assert!(owned.map(|(_, key)| key).eq(&share), "{option}");
@@ -128,29 +135,33 @@ fn two_hosts_that_run_the_same_line_divide_the_files() {
             files().as_bytes(),
         )
     };
-    let mut first = start(&near, &["--bootstrap", "--advertise", NEAR]);
+    let mut first = start(&near, &["--bootstrap", "--advertise", NEAR, "--trust", FAR]);
     first.wait_until_it_serves();
-    let (status, why) = ended(&locate(&far, &["--mine"]));
-    assert!(
-        status == Some(3) && why.contains("runs on this host"),
-        "{why}"
-    );
+    let (status, why) = ended(&locate(&near, &["--mine"]));
+    assert!(status == Some(2) && why.contains("--min-nodes"), "{why}");
     let _second = start(&far, &["-h", NEAR, "--advertise", FAR]);
     let shares = [&near, &far].map(|host| locate(host, &["--mine", "--min-nodes=2"]).stdout);
     assert!(shares.iter().all(|share| !share.is_empty()));
     assert_eq!(shares.concat().len(), files().len());
-    assert_eq!(locate(&far, &["--of=localhost:9900"]).stdout, shares[1]);
+    assert_eq!(
+        locate(&far, &["--of=localhost:9900", "--min-nodes=2"]).stdout,
+        shares[1]
+    );
 }
 
 #[test]
 fn names_of_files_come_out_as_they_went_in_also_by_a_node_of_the_original() {
     let node = LegacyNode::start(None);
     let peer = node.location.name();
-    let names = b"a\\nb\\\n with\ttab \n\xff\n{\"key\":\"a\"}\n";
-    assert_eq!(printed(peer, &["--mine"], names), names);
-    assert_eq!(printed(peer, &["--mine", "-0"], b"a\r\n\0b"), b"a\r\n\0b\0");
+    let names = b"a\\nb\\\n with\ttab \n\xc3\xa9\n{\"key\":\"a\"}\n";
+    assert_eq!(printed(peer, &["--mine", "--min-nodes=1"], names), names);
+    assert_eq!(
+        printed(peer, &["--mine", "--min-nodes=1", "-0"], b"a\r\n\0\xff"),
+        b"a\r\n\0\xff\0"
+    );
     assert_eq!(printed(peer, &[], b""), b"");
-    let object: Value = serde_json::from_slice(&printed(peer, &["--json"], b"a\xff")).unwrap();
+    let object: Value =
+        serde_json::from_slice(&printed(peer, &["--json", "-0"], b"a\xff")).unwrap();
     assert_eq!(
         (&object["key_hex"], &object["owners"]),
         (&json!("61ff"), &json!([peer]))
@@ -161,10 +172,16 @@ fn names_of_files_come_out_as_they_went_in_also_by_a_node_of_the_original() {
 fn what_would_leave_work_undone_is_an_error() {
     let node = NodeProcess::start("location", &["--bootstrap", "--tag=weight=0"]);
     for (options, input, status, why) in [
-        ("--of=127.0.0.1:1", "a", 3, "127.0.0.1:1 is not a member"),
+        (
+            "--of=127.0.0.1:1 --min-nodes=1 --timeout=1",
+            "a",
+            4,
+            "127.0.0.1:1 is not a member",
+        ),
+        ("--of=127.0.0.1:1", "a", 2, "need --min-nodes"),
         ("--tag=gpu", "a", 3, "no member has the tag gpu"),
         ("--balanced", "a", 3, "has weight 0"),
-        ("--mine", "first\0second\0", 2, "use --null"),
+        ("--json", "first\0second\0", 2, "use --null"),
         ("--null", "a\nb\n", 2, "a zero byte"),
         ("a\nb", "", 2, "a key contains a newline"),
         ("--follow", "a", 2, "--mine"),
@@ -187,7 +204,10 @@ struct Follower(Child);
 impl Follower {
     fn start(options: &[&str], output: impl Into<Stdio>) -> Follower {
         let mut command = Command::new(command_path("locatekeys"));
-        command.arg("--follow").args(options).stdin(Stdio::piped());
+        command
+            .args(["--follow", "--min-nodes=1"])
+            .args(options)
+            .stdin(Stdio::piped());
         let follower = Follower(command.stdout(output).spawn().unwrap());
         follower
             .0
@@ -231,8 +251,9 @@ fn followers_take_over_from_their_killed_peer_and_lose_keys_to_a_new_node() {
                 false => assert!(held.remove(&key), "{object} was never gained"),
             }
         }
-        let share =
-            |node: &NodeProcess| BTreeSet::from_iter(lines(node.at(), &["--of", node.at()]));
+        let share = |node: &NodeProcess| {
+            BTreeSet::from_iter(lines(node.at(), &["--min-nodes=1", "--of", node.at()]))
+        };
         held == share(&third)
             && share(&second).is_subset(&text.lines().map(str::to_owned).collect())
     };

@@ -14,6 +14,9 @@ use crate::shell::Shell;
 const AWKWARD: &str = "\t\n \t \n\"q\"\t\"a,b\"\n\\xfe\t\\x00\\xff\n\\xff\tx\texpires=9000000500000\n\
     a\\tb\\\\\t1\\r\\n2\nkey\tvalue\n";
 
+/// Loads these pairs from the file `f`. They are not in the order of a dump, so nothing shows what the file is.
+const LOAD: &str = "storeload --format tsv --no-header f";
+
 #[test]
 fn options_choose_columns_and_decide_what_is_ambiguous() {
     let shell = Shell::new();
@@ -77,7 +80,7 @@ fn likely_mistakes_get_a_hint_and_an_import_is_counted() {
     shell.says(2, "storeload f", "--rest-as-json");
     shell.says(0, "storeload f --columns id,name", "stored 1 pair\n");
     for ending in ["csv", "json"] {
-        let (dump, hint) = shell.run(0, &format!("storedump d.{ending}; cat d.{ending}"));
+        let (dump, hint) = shell.run(0, &format!("storedump d.{ending}; sed -n 2p d.{ending}"));
         assert_eq!(dump, "7\tAda\n");
         assert!(hint.contains(&format!("--format {ending}")), "{hint}");
     }
@@ -89,13 +92,13 @@ fn likely_mistakes_get_a_hint_and_an_import_is_counted() {
 }
 
 #[test]
-fn a_path_that_is_read_as_escapes_gets_a_warning_whose_option_corrects_it() {
+fn a_path_that_could_be_read_as_escapes_is_refused_with_the_option_that_stores_it() {
     let shell = Shell::new();
     shell.write("f", "dir\tD:\\reports\\new\n");
     for line in ["storeload --check f", "storeload f", "cat f | storeload"] {
-        let (_, warning) = shell.run(0, line);
-        assert_eq!(warning.matches("--format plain-tsv").count(), 1, "{line}");
+        shell.says(2, line, "--format plain-tsv");
     }
+    assert_eq!(shell.take(), "");
     let (value, _) = shell.run(0, "storeload --format plain-tsv f; storeget dir");
     assert_eq!(value, "D:\\reports\\new\n");
 }
@@ -108,7 +111,7 @@ fn a_dump_takes_a_prefix_and_warns_about_a_file_name_that_looks_like_one() {
     let (dump, warning) = shell.run(0, "storedump --prefix user: --end");
     let expected = "# storedump: begin\nuser:1\t3\n# storedump: end of 1 pairs\n";
     assert_eq!((&*dump, &*warning), (expected, ""));
-    let (lines, warning) = shell.run(0, "storedump user:; wc -l <user:");
+    let (lines, warning) = shell.run(0, "storedump user:; grep -vc ^# user:");
     assert_eq!(lines.trim(), "3");
     assert!(warning.contains("--prefix \"user:\""), "{warning}");
     shell.says(0, "storedump $THRIFTY_PEER", "use -h ");
@@ -133,8 +136,8 @@ fn a_star_or_an_at_sign_that_is_misunderstood_gets_a_hint() {
     }
     shell.says(1, "storedel 'user:*'", "not a wildcard");
     assert_eq!(shell.run(0, "storelist 'a*'; storelist none").1, "");
-    shell.says(2, "storeput handle @ada", "write @@ada");
-    shell.says(4, "storeput handle @bob", "write @@bob");
+    shell.says(2, "storeput handle @ada", "put -- before it");
+    shell.says(4, "storeput handle @bob", "put -- before it");
 }
 
 #[test]
@@ -149,6 +152,11 @@ fn a_file_with_bad_lines_stores_nothing_unless_they_are_skipped() {
     assert!(checked.ends_with("\n5 pairs, no bad line\n"), "{checked}");
     assert_eq!(shell.take(), "");
     shell.says(0, "storeload --skip-bad f", "skipped 23 bad lines");
+    shell.says(
+        0,
+        "storeload --skip-bad f",
+        "found 2999 duplicates, starting with the key a in line 2",
+    );
     assert_eq!(shell.take(), "a\t1\nb\t2\n");
 }
 
@@ -159,7 +167,7 @@ fn a_dump_of_any_format_restores_the_store_and_one_that_was_cut_off_nothing() {
     for format in ["tsv", "csv", "json"] {
         shell.run(
             0,
-            &format!("storeload f; storedump --format {format} --end dump"),
+            &format!("{LOAD}; storedump --format {format} --end dump"),
         );
         assert_eq!(shell.take(), AWKWARD);
         shell.says(
@@ -171,6 +179,76 @@ fn a_dump_of_any_format_restores_the_store_and_one_that_was_cut_off_nothing() {
         shell.run(0, "storeload dump");
         assert_eq!(shell.take(), AWKWARD, "{format}");
     }
+}
+
+#[test]
+fn a_plain_dump_is_refused_if_it_is_cut_off_but_not_if_it_is_sorted() {
+    let shell = Shell::new();
+    shell.write("f", AWKWARD);
+    shell.run(
+        0,
+        &format!("{LOAD}; storedump named; storedump | cat >piped"),
+    );
+    for (format, lines) in [("tsv", 7), ("json", 7), ("csv", 9)] {
+        let (counted, _) = shell.run(0, &format!("storedump --format {format} | wc -l"));
+        assert_eq!(counted.trim(), lines.to_string(), "{format}");
+    }
+    assert_eq!(shell.take(), AWKWARD);
+    for dump in ["named", "piped"] {
+        shell.says(
+            2,
+            &format!("head -n 4 {dump} >cut; storeload cut"),
+            "truncated",
+        );
+        assert_eq!(shell.take(), "");
+    }
+    shell.run(0, "sort -r piped | storeload");
+    assert_eq!(shell.take(), AWKWARD);
+}
+
+#[test]
+fn a_value_is_literal_after_two_hyphens_and_an_unknown_option_is_an_error() {
+    let shell = Shell::new();
+    shell.write("notes", "the file");
+    for (words, stored) in [
+        ("k -- @notes", "@notes"),
+        ("-- k @@notes", "@@notes"),
+        ("k -- --tll", "--tll"),
+        ("k -- --", "--"),
+        ("k @notes --", "the file"),
+        ("k @@notes", "@notes"),
+        ("k -5", "-5"),
+    ] {
+        shell.run(0, &format!("storeput {words}"));
+        assert_eq!(shell.take(), format!("k\t{stored}\n"), "{words}");
+    }
+    for words in ["k --tll", "k --tll=10s", "k v --tll 10s", "k -x"] {
+        shell.says(2, &format!("storeput {words}"), "unexpected argument");
+        assert_eq!(shell.take(), "");
+    }
+}
+
+#[test]
+fn a_list_of_keys_is_text_in_the_encoding_that_is_given() {
+    let shell = Shell::new();
+    shell.write("keys", b"caf\xe9\r\n");
+    shell.run(0, "storeput café 1");
+    for line in [
+        "locatekeys <keys",
+        "storework -a keys job -- true",
+        "storeget --keys-from keys",
+        "storedel --keys-from keys",
+    ] {
+        shell.says(2, line, "line 1: this is not valid UTF-8");
+    }
+    let line = "storework --encoding latin1 -a keys job -- echo; storeget --encoding latin1 --keys-from keys";
+    let (printed, _) = shell.run(0, line);
+    assert_eq!(printed, "café\n1\n");
+    shell.says(
+        2,
+        r"printf '1\0002\000' | storework job -- echo",
+        "use --null",
+    );
 }
 
 #[test]
@@ -189,15 +267,14 @@ fn a_row_of_a_table_counts_as_expired_only_if_an_option_says_so() {
         ("1600000000000", "--expiry-unit milliseconds"),
         ("1600000000000", "--delete-expired"),
     ] {
-        shell.write("f", format!("key,value,expires_at\na,1,{date}\nb,2,0\n"));
-        shell.says(0, "storeload f", "--expiry-unit");
-        assert_eq!(shell.take(), "a\t1\nb\t2\n");
+        shell.write("f", format!("key,value,expires_at\na,1,{date}\nb,2,\n"));
+        shell.says(2, "storeload f", "--expiry-unit");
+        assert_eq!(shell.take(), "");
         shell.run(0, &format!("storeload {option} f"));
         assert_eq!(shell.take(), "b\t2\n", "{option}");
     }
     shell.write("f", "key,value,expires_at\na,1,4102444800\n");
-    shell.run(0, "storeload --delete-expired f");
-    assert_eq!(shell.take(), "a\t1\n");
+    shell.says(2, "storeload --delete-expired f", "--expiry-unit");
     shell.run(0, "storeload --expiry-unit seconds f");
     assert!(shell.take().starts_with("a\t1\texpires=4102444"));
 }
@@ -210,8 +287,9 @@ fn the_last_row_of_a_long_file_can_show_that_its_db_is_no_redis_database() {
         format!("key,value,db\n{}b,2,16\n", "a,1,3\n".repeat(2_500)),
     );
     for command in ["storeload --check f", "storeload f"] {
-        shell.says(0, command, "ignored db in 2501 rows");
+        shell.says(2, command, "line 2502: db is \"16\"");
     }
+    shell.run(0, "storeload --columns key,value f");
     assert_eq!(shell.take(), "a\t1\nb\t2\n");
 }
 
@@ -222,7 +300,7 @@ fn what_one_command_prints_the_next_one_takes() {
     for list in ["storelist", "storelist --long", "storelist --json"] {
         shell.run(
             1,
-            &format!("storeload f; {list} | storeget --json missing --keys-from - >got"),
+            &format!("{LOAD}; {list} | storeget --json missing --keys-from - >got"),
         );
         shell.run(0, &format!("{list} | storedel --keys-from -"));
         assert_eq!(shell.take(), "", "{list}");
@@ -282,9 +360,9 @@ fn a_load_that_is_interrupted_says_how_far_it_came() {
 }
 
 #[test]
-fn a_dump_keeps_the_permissions_of_the_file_that_it_replaces() {
-    let line = "umask 022; touch d; chmod 600 d; storeput a 1; storedump d; cat d; stat -c %a d";
-    assert_eq!(Shell::new().run(0, line).0, "a\t1\n600\n");
+fn a_new_dump_is_private_and_a_later_one_keeps_the_permissions_of_its_file() {
+    let line = "umask 022; storeput a 1; storedump d; stat -c %a d; chmod 640 d; storedump d; stat -c %a d";
+    assert_eq!(Shell::new().run(0, line).0, "600\n640\n");
 }
 
 #[test]
@@ -296,8 +374,11 @@ fn an_empty_dump_replaces_a_file_with_pairs_only_on_request() {
     for options in ["", "--end", "--format csv"] {
         shell.says(4, &format!("storedump {options} d"), "--allow-empty");
     }
-    assert_eq!(shell.run(0, "cat d; ls").0, "a\t1\nd\n");
-    assert_eq!(shell.run(0, "storedump --allow-empty d; cat d").0, "");
+    assert_eq!(shell.run(0, "sed -n 2p d; ls").0, "a\t1\nd\n");
+    assert_eq!(
+        shell.run(0, "storedump --allow-empty --no-end d; cat d").0,
+        ""
+    );
     // The nightly dump of a store that is still empty loses nothing.
     for options in ["--end", "--format csv --end", "--format json --end", ""] {
         let line = format!("storedump {options} d; storedump {options} new");
@@ -306,18 +387,22 @@ fn an_empty_dump_replaces_a_file_with_pairs_only_on_request() {
 }
 
 #[test]
-fn a_dump_is_written_into_a_file_that_is_a_mount_point() {
+fn a_dump_is_written_into_a_file_that_is_a_mount_point_unless_a_failure_could_destroy_it() {
     let shell = Shell::new();
     let probe = "mkdir d; touch outer d/inner; unshare -m mount --bind outer d/inner || echo no";
     if !shell.run(0, probe).0.is_empty() {
         return skip("a mount needs root and unshare");
     }
-    for setup in ["true", "mount --bind -o ro d d"] {
-        shell.write("outer", "a longer dump of yesterday\n");
-        let dump = format!("{setup}; mount --bind outer d/inner; storedump d/inner");
-        let line = format!("storeput a 1; unshare -m sh -ec '{dump}'; cat outer; ls d");
-        assert_eq!(shell.run(0, &line).0, "a\t1\ninner\n");
-        shell.run(4, &format!("storedel a; unshare -m sh -ec '{dump}'"));
-        assert_eq!(shell.run(0, "cat outer").0, "a\t1\n");
-    }
+    let dump = |setup| {
+        format!(
+            "unshare -m sh -ec '{setup}; mount --bind outer d/inner; storedump --no-end d/inner'"
+        )
+    };
+    shell.write("outer", "a longer dump of yesterday\n");
+    let line = format!("storeput a 1; {}; cat outer; ls d", dump("true"));
+    assert_eq!(shell.run(0, &line).0, "a\t1\ninner\n");
+    let line = format!("storeput a 2; {}", dump("mount --bind -o ro d d"));
+    shell.says(2, &line, "needs a temporary file");
+    shell.run(4, &format!("storedel a; {}", dump("true")));
+    assert_eq!(shell.run(0, "cat outer").0, "a\t1\n");
 }

@@ -96,7 +96,7 @@ fn a_dump_that_breaks_off_leaves_the_file_of_the_last_one() {
     let path = file.to_str().unwrap();
     let mut node = NodeProcess::start_bootstrap("storeserver");
     at(&node, 0, "storeput", &["a", "apple"]);
-    at(&node, 0, "storedump", &[path]);
+    at(&node, 0, "storedump", &["--no-end", path]);
     assert_eq!(fs::read_to_string(&file).unwrap(), "a\tapple\n");
     let names = || fs::read_dir(directory.path()).unwrap().count();
     assert_eq!(names(), 1, "nothing else is left");
@@ -246,8 +246,8 @@ fn locationstatus_names_the_owner_of_a_key() {
 #[test]
 fn each_help_names_only_the_exit_statuses_of_its_command() {
     for (name, statuses) in [
-        ("location", "0 2 3 4 130"),
-        ("storeserver", "0 2 3 4 130"),
+        ("location", "0 2 3 4 7 130"),
+        ("storeserver", "0 2 3 4 7 130"),
         ("storeput", "0 1 2 3 4 5 7"),
         ("storeget", "0 1 2 3 4 7"),
         ("storedel", "0 1 2 3 4 5 7"),

@@ -77,7 +77,7 @@ impl Shell {
     /// The sorted dump of the store, which is empty afterwards. Times are rounded: a load moves them by the
     /// time that its call takes.
     pub fn take(&self) -> String {
-        let dump = "storedump | LC_ALL=C sort | sed -E 's/(expires=.*).{6}$/\\1500000/'";
+        let dump = "storedump --no-end | LC_ALL=C sort | sed -E 's/(expires=.*).{6}$/\\1500000/'";
         self.run(0, &format!("{dump}; storedel --prefix '' --yes >&2"))
             .0
     }

@@ -1,17 +1,16 @@
 //! Tests that Ctrl-C lets a command clean up, and then stops the script that runs the command.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::Read;
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{self, File};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 
-use nix::fcntl::OFlag;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 use thrifty_p2p::client::StoreClient;
+use thrifty_p2p::diststore::{KeyRange, StoreSyncClient, TStoreSyncClient};
+use thrifty_p2p::rpc::dialer::Dialer;
 
 use crate::common::{NodeProcess, SOON, command_path, eventually, run};
 
@@ -96,20 +95,26 @@ impl Drop for Script {
 #[test]
 fn an_interrupted_dump_leaves_no_file_and_stops_its_script() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    let store = StoreClient::new(node.location.clone());
-    store.put(b"large", &vec![0; 300_000]).unwrap();
-    // The temporary file is a named pipe that is too small for the dump, so the dump cannot finish.
-    let line =
-        "(name=backup.tsv.$BASHPID.partial; mkfifo $name; echo $name; exec storedump backup.tsv)";
-    let mut dump = Script::start(&node, line);
-    dump.wait_for(".partial\n");
-    let mut partial = OpenOptions::new()
-        .read(true)
-        .custom_flags(OFlag::O_NONBLOCK.bits())
-        .open(dump.directory.path().join(dump.output().trim_end()))
+    // The dump waits for as long as the node has its four snapshots, and they are being read.
+    let mut store = Dialer::default()
+        .connect(Default::default(), StoreSyncClient::new, &node.location)
         .unwrap();
+    let ranges = [(); 4].map(|()| {
+        store
+            .list_pairs(KeyRange::default(), true)
+            .unwrap()
+            .next_range
+            .unwrap()
+    });
+    let placement = store.stats(false).unwrap().placement_id.unwrap();
+    let mut dump = Script::start(&node, "storedump backup.tsv");
     eventually("the dump has begun", SOON, || {
-        matches!(partial.read(&mut [0]), Ok(1))
+        for range in &ranges {
+            store
+                .scan_sorted(placement, range.clone(), 1, false)
+                .unwrap();
+        }
+        dump.has_file(".partial")
     });
     dump.stops_at_ctrl_c();
     assert!(!dump.has_file(".partial") && !dump.has_file("backup.tsv"));
@@ -121,7 +126,7 @@ fn a_load_stops_its_script_even_if_ctrl_c_also_ends_its_input() {
     // The writer is a single command. A subshell would survive a Ctrl-C that arrives as one of its commands exits.
     let line = r"seq -f $'%g\tv' 200 >pairs; cat pairs - | storeload -v";
     let mut load = Script::start(&node, line);
-    load.wait_for("reading TSV");
+    load.wait_for("reading plain TSV");
     load.stops_at_ctrl_c();
 }
 
@@ -139,7 +144,7 @@ fn a_benchmark_deletes_its_keys_before_it_stops_its_script() {
 #[test]
 fn only_ctrl_c_makes_following_keys_a_failure() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    let line = format!("locatekeys --follow --of {} apple", node.at());
+    let line = format!("locatekeys --follow --min-nodes 1 --of {} apple", node.at());
     let mut follow = Script::start(&node, &line);
     follow.wait_for("apple");
     follow.stops_at_ctrl_c();

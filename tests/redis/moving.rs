@@ -418,34 +418,7 @@ fn the_certificates_of_plain_openssl_are_accepted_but_only_from_the_given_issuer
 }
 
 #[test]
-fn the_keys_of_a_database_that_the_server_lacks_replace_no_other_keys_of_the_dump() {
-    let Some(scene) = Move::new("--databases 3") else {
-        return;
-    };
-    let mut store = connect(&scene.node);
-    for database in 0..16 {
-        store.call(&format!("select {database}"));
-        store.pipeline(&Vec::from_iter(
-            (0..20).map(|key| format!("set {key} {database}")),
-        ));
-    }
-    let holds_its_keys = |database: usize| {
-        (0..20).all(|key| {
-            scene.redis(&format!("select {database}, get {key}")) == format!("\"{database}")
-        })
-    };
-    scene.says(1, BACK, "DB index is out of range");
-    assert!((0..3).all(holds_its_keys));
-
-    // This prefix covers the databases 1 and 10 to 15.
-    scene.redis("flushall");
-    let some = BACK.replace("--format", "--prefix @db-k7q2x9vw4m/1 --format");
-    scene.says(1, &some, "errors: 6, replies: 149");
-    assert!(holds_its_keys(1));
-}
-
-#[test]
-fn with_scripts_the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
+fn the_keys_of_a_database_that_the_server_lacks_land_in_no_other() {
     let Some(scene) = Move::new("--databases 2") else {
         return;
     };
@@ -457,14 +430,17 @@ fn with_scripts_the_keys_of_a_database_that_the_server_lacks_land_in_no_other() 
         ));
         store.call(&format!("rpush list{database}{}", " x".repeat(10_000)));
     }
-    scene.says(1, BACK_IN_SCRIPTS, "DB index is out of range");
-    for database in 0..2 {
-        let ask = |command: &str| scene.redis(&format!("select {database}, {command}"));
-        assert!((0..20).all(|key| ask(&format!("get {key}")) == format!("\"{database}")));
-        assert_eq!(
-            [ask("dbsize"), ask(&format!("llen list{database}"))],
-            [":21", ":10000"]
-        );
+    for line in [BACK, BACK_IN_SCRIPTS] {
+        scene.redis("flushall");
+        scene.says(1, line, "DB index is out of range");
+        for database in 0..2 {
+            let ask = |command: &str| scene.redis(&format!("select {database}, {command}"));
+            assert!((0..20).all(|key| ask(&format!("get {key}")) == format!("\"{database}")));
+            assert_eq!(
+                [ask("dbsize"), ask(&format!("llen list{database}"))],
+                [":21", ":10000"]
+            );
+        }
     }
     let other = start(&[]);
     scene.says(

@@ -76,7 +76,7 @@ fn transactions_are_serializable_while_nodes_are_killed_and_join() {
 fn a_snapshot_is_consistent_while_clients_write() {
     under_load(Stores::start(3, &REDIS), |stores, go_on| {
         for node in &stores.nodes {
-            Ledger::audit_dump(&printed("storedump", node, &["--snapshot"]));
+            Ledger::audit_dump(&printed("storedump", node, &["--no-end"]));
             go_on();
         }
     });

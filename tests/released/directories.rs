@@ -128,17 +128,21 @@ fn open_after(release: &Release, seconds: i64) {
             node
         };
         let nodes: Vec<NodeProcess> = nodes.iter().map(start).collect();
-        let ask = |name| {
-            let output = host.command(name).args(["-h", nodes[0].at()]).output();
+        let ask = |name, options: &[&str]| {
+            let output = host
+                .command(name)
+                .args(["-h", nodes[0].at()])
+                .args(options)
+                .output();
             output.unwrap().stdout
         };
         eventually("all nodes are settled", SETTLE_TIMEOUT, || {
-            let table = String::from_utf8(ask("storestatus")).unwrap();
+            let table = String::from_utf8(ask("storestatus", &[])).unwrap();
             table.matches(" settled ").count() == nodes.len()
         });
         let expected = fs::read(directory.join("expected.tsv")).unwrap();
         assert!(
-            sorted(&ask("storedump")) == sorted(&expected),
+            sorted(&ask("storedump", &["--no-end"])) == sorted(&expected),
             "{directory:?}"
         );
     }

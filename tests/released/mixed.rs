@@ -52,7 +52,7 @@ fn the_commands_of_each_version_work_with_the_nodes_and_the_dumps_of_the_other()
             let printed = call(clients, line, "", *status);
             assert!(printed.contains(part), "{line}: {printed}");
         }
-        let dump = call(nodes, "storedump", "", 0);
+        let dump = call(nodes, "storedump --end", "", 0);
         call(clients, "storedel b", "", 0);
         call(clients, "storeload -", &dump, 0);
         assert!(call(clients, "storedump", "", 0).contains("b\tbanana\texpires="));

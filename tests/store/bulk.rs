@@ -157,11 +157,12 @@ fn the_last_line_of_a_key_wins() {
         encode(key.as_bytes(), &value, None, &mut lines);
         last.insert(key.into_bytes(), value);
     }
-    done(run_with_input(
-        "storeload",
-        &["-h", stores.nodes[0].at()],
-        &lines,
-    ));
+    let loaded = run_with_input("storeload", &["-h", stores.nodes[0].at()], &lines);
+    let report = format!("found {} duplicates", 60_000 - last.len());
+    assert!(
+        loaded.status.success() && stderr(&loaded).contains(&report),
+        "{loaded:?}"
+    );
     let dump = pairs_of(&done(run("storedump", &["-h", stores.nodes[0].at()])));
     let wrong = last
         .iter()
@@ -181,7 +182,7 @@ fn a_malformed_line_of_a_pipe_is_reported_by_its_number_and_the_lines_before_are
     let long = [&b"\t"[..], &vec![b'v'; (16 << 20) + 1]].concat();
     for (bad, reason) in [
         (&b"no tab"[..], "there is no tab"),
-        (b"a\tb\tc", "second tab"),
+        (b"a\tb\tc", "there are 3 fields"),
         (b"a\\q\tb", "\"\\q\" is not an escape"),
         (
             &long,
@@ -189,7 +190,7 @@ fn a_malformed_line_of_a_pipe_is_reported_by_its_number_and_the_lines_before_are
         ),
     ] {
         let lines = [&lines_of(&before)[..], bad, b"\nafter\tit\n"].concat();
-        let output = run_with_input("storeload", &["-h", node.at()], &lines);
+        let output = run_with_input("storeload", &["-h", node.at(), "--format=tsv"], &lines);
         let error = stderr(&output);
         assert_eq!(output.status.code(), Some(2), "{error}");
         assert!(error.contains("line 5001: "), "{error}");
@@ -270,7 +271,7 @@ fn a_line_that_the_store_refuses_is_reported_by_its_number() {
     let node = NodeProcess::start("storeserver", &["--bootstrap", "--max-value", "200"]);
     let mut lines = lines_of(&numbered(3000));
     encode(b"long", &[b'v'; 201], None, &mut lines);
-    let output = run_with_input("storeload", &["-h", node.at()], &lines);
+    let output = run_with_input("storeload", &["-h", node.at(), "--format=tsv"], &lines);
     let error = stderr(&output);
     assert_eq!(output.status.code(), Some(4), "{error}");
     assert!(error.contains("line 3001: "), "{error}");

@@ -34,7 +34,10 @@ fn a_restart_and_a_dump_keep_the_time_at_which_a_value_expires() {
     assert_eq!(client.read(b"long").unwrap(), long);
 
     let dump = run("storedump", &["-h", &at]).stdout;
-    let expected = format!("long\tvalue\texpires={}\n", long.expires_at.unwrap());
+    let expected = format!(
+        "long\tvalue\texpires={}\tpairs=1\n",
+        long.expires_at.unwrap()
+    );
     assert_eq!(String::from_utf8_lossy(&dump), expected);
     let other = NodeProcess::start_bootstrap("storeserver");
     let expired = b"short\tvalue\texpires=1\n";

@@ -203,7 +203,8 @@ fn keys_are_escaped_and_printed_with_sizes_and_versions_or_as_json() {
     encode(b"a\tb", b"value", None, &mut lines);
     encode(b"a\xff", b"", None, &mut lines);
     encode("caf\u{e9}".as_bytes(), b"v", None, &mut lines);
-    assert!(run_with_input("storeload", &host, &lines).status.success());
+    let load = run_with_input("storeload", &["-h", node.at(), "--format", "tsv"], &lines);
+    assert!(load.status.success());
     let list = |arguments: &[&str]| {
         let printed = run("storelist", &[&host[..], arguments].concat());
         assert_eq!(ended(&printed), (Some(0), String::new()));

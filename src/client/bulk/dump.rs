@@ -1,35 +1,23 @@
-//! Exports all key-value pairs of a store. Nodes may join and leave while the export runs.
-//!
-//! Every key that exists for the whole duration of the dump is exported exactly once (see `client::scan`).
-//! A pair that is written during the dump may or may not be included, unless the dump reads a snapshot. Keys
-//! that are stored only on legacy nodes are not included. A dump can also read only what one node holds.
+//! Exports the key-value pairs of a store as they were at one instant, or those that one node holds.
 
 use std::io::Write;
-use std::iter;
 
 use log::warn;
 
 use super::json;
 use super::marks::Mark;
 use super::progress::Progress;
-use super::redis_commands::{self, Commands, Untranslatable, early_databases};
+use super::redis_commands::{self, Commands, Untranslatable};
 use super::table::DUMP_HEADER;
 use super::tsv;
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::local_scan::{LocalScan, ReadPage};
 use crate::client::ring::RingClient;
-use crate::client::scan::Scan;
-use crate::client::snapshot::Snapshot;
+use crate::client::snapshot::LegacyKeys;
 use crate::hashing::hash_ring::point;
-use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::network_scan::Chunk;
-use crate::protocol::scan::pages::size;
-use crate::protocol::stripes::STRIPES;
-
-/// The most bytes of pairs with a prefix that a dump sorts in memory.
-const MAX_SORTED: usize = 32 * 1024 * 1024;
 
 /// The output formats of a dump. Each of them can represent arbitrary bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -43,10 +31,10 @@ pub(crate) enum DumpFormat {
     /// written in hexadecimal, in the field key_hex or hex
     #[value(alias = "jsonl")]
     Json,
-    /// Commands for `redis-cli --pipe`, which replace the same keys in a Redis server
+    /// Commands for `redis-cli --pipe`, which replace the same keys in a Redis server. The keys of the databases 1 to
+    /// 15 need COPY, which Redis has from 6.2 on
     Redis,
-    /// Like redis, but the keys of the databases 1 to 15 are written with EVAL, so that they cannot land in
-    /// database 0 of a server that lacks their own
+    /// Like redis, but the keys of the databases 1 to 15 are written with EVAL
     RedisEval,
 }
 
@@ -68,58 +56,31 @@ impl DumpFormat {
 /// Where a dump gets its pairs.
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
-    /// The whole store. With a snapshot, all pairs come from one instant.
-    Store(&'a RingClient, Option<&'a Snapshot<'a>>),
+    /// The whole store, at one instant.
+    Store(&'a RingClient, LegacyKeys),
     /// What one node holds.
     Node(&'a ReadPage<'a>),
 }
 
-impl Source<'_> {
-    /// Passes the pairs whose keys start with `prefix` to `write`.
-    fn read(
-        self,
-        prefix: &[u8],
-        order: Order,
-        mut write: impl FnMut(Chunk) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        match self {
-            Source::Node(read_page) => {
-                LocalScan::new(read_page, prefix).try_for_each(|chunk| write(chunk?))
-            }
-            Source::Store(_, Some(snapshot)) => snapshot.read(prefix, write),
-            Source::Store(client, None) if order == Order::Any => {
-                read_scan(Scan::new(client, prefix, true), write)
-            }
-            Source::Store(client, None) => match read_if_few(client, prefix)? {
-                Some(all) => write(all),
-                None => read_scan(Scan::by_stripes(client, prefix, true), write),
-            },
-        }
-    }
-
-    /// Returns true if there is a key that starts with `prefix`.
-    pub fn has_keys(self, prefix: &[u8]) -> Result<bool, Error> {
-        let chunks: &mut dyn Iterator<Item = Result<Chunk, Error>> = match self {
-            Source::Node(read_page) => &mut LocalScan::new(read_page, prefix),
-            Source::Store(client, _) => {
-                let mut scan = Scan::new(client, prefix, false);
-                &mut iter::from_fn(move || scan.next_chunk().transpose())
-            }
-        };
-        for chunk in chunks {
-            if !chunk?.keys.is_empty() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
+/// What a dump has written.
+pub(crate) struct Dumped {
+    pub pairs: u64,
+    /// The number of pairs that the format cannot represent.
+    omitted: u64,
 }
 
-/// The order in which a dump needs its chunks.
-#[derive(PartialEq)]
-enum Order {
-    Any,
-    Ring,
+impl Dumped {
+    /// Fails if the dump lacks some pairs.
+    pub fn check(&self) -> Result<(), Error> {
+        if self.omitted == 0 {
+            return Ok(());
+        }
+        Err(Error::Data(format!(
+            "the dump lacks {}: Redis cannot hold a damaged collection, a value of a later release, or a key with \
+             the prefix of an unknown database",
+            counted(self.omitted, "key")
+        )))
+    }
 }
 
 /// Encodes the pairs of one dump.
@@ -158,34 +119,18 @@ impl Encoder {
             }
         }
     }
-
-    /// Returns the text that follows the last pair, or an error if the dump is incomplete.
-    fn finish(self) -> Result<&'static str, Error> {
-        if self.omitted > 0 {
-            let keys = counted(self.omitted, "key");
-            return Err(Error::Data(format!(
-                "the dump lacks {keys}: Redis cannot hold a damaged collection, a value of a later release, or a \
-                 key with the prefix of an unknown database"
-            )));
-        }
-        Ok(match self.format {
-            DumpFormat::Redis | DumpFormat::RedisEval => redis_commands::END,
-            _ => "",
-        })
-    }
 }
 
 /// Writes the pairs whose keys start with `prefix` to `output`, ordered by the positions of their keys on the ring.
-/// The order is unspecified if the client cannot reach all members. Blocks until all pairs are written.
+/// With a prefix, or if the client cannot reach all members, each 32 MiB are ordered by themselves. Blocks until all
+/// pairs are written.
 ///
 /// With `is_marked`, a begin marker and an end marker let a reader detect a truncated file.
 ///
-/// `progress` counts the exported keys. Its unit of work is the stripe, so its total should be
-/// [`STRIPES`].
+/// `progress` counts the exported keys. Its unit of work is the stripe.
 ///
 /// # Errors
-/// Returns [`Error::Output`] if writing to `output` fails. The dump also fails if the cluster does not settle
-/// within two minutes, or if some keys may be on the other side of a network partition.
+/// Returns [`Error::Output`] if writing to `output` fails. Otherwise fails as [`RingClient::read_snapshot`] does.
 pub(crate) fn dump_as(
     format: DumpFormat,
     is_marked: bool,
@@ -193,15 +138,14 @@ pub(crate) fn dump_as(
     source: Source<'_>,
     mut output: impl Write,
     progress: &Progress,
-) -> Result<(), Error> {
+) -> Result<Dumped, Error> {
     let line = |mark: Mark| match is_marked {
         true => mark.line(format == DumpFormat::Json),
         false => String::new(),
     };
     write!(output, "{}{}", line(Mark::Begin), format.header()).map_err(Error::Output)?;
-    output.flush().map_err(Error::Output)?;
     let (mut encoder, mut count) = (Encoder::new(format), 0);
-    let mut write_chunk = |chunk: Chunk| {
+    let mut write = |chunk: Chunk| {
         let mut pairs = chunk.keys;
         pairs.sort_unstable();
         pairs.sort_by_cached_key(|pair| point(&pair.key));
@@ -211,39 +155,29 @@ pub(crate) fn dump_as(
             encoder.encode(&pair.key, value, pair.expires_at, &mut lines);
         }
         output.write_all(&lines).map_err(Error::Output)?;
-        output.flush().map_err(Error::Output)?;
         progress.add(pairs.len(), chunk.stripes);
         count += pairs.len() as u64;
-        Ok::<(), Error>(())
+        Ok(())
     };
-    let early = match format {
-        DumpFormat::Redis => early_databases(prefix),
-        _ => Vec::new(),
-    };
-    for database in &early {
-        let prefix = database.prefix();
-        // The progress counts the stripes of the last scan, which walks through all keys.
-        let write = |Chunk { keys, .. }| write_chunk(Chunk { keys, stripes: 0 });
-        source.read(&prefix, Order::Any, write)?;
+    match source {
+        Source::Store(client, legacy_keys) => client.read_snapshot(prefix, legacy_keys, write)?,
+        Source::Node(read_page) => {
+            LocalScan::new(read_page, prefix).try_for_each(|chunk| write(chunk?))?
+        }
     }
-    let is_early = |key: &[u8]| Database::of(key).is_some_and(|database| early.contains(&database));
-    let write_rest = |mut chunk: Chunk| {
-        chunk.keys.retain(|pair| !is_early(&pair.key));
-        write_chunk(chunk)
+    // An unfinished command makes `redis-cli` fail too.
+    let is_whole_redis = format.is_redis() && encoder.omitted == 0;
+    let end = if is_whole_redis {
+        redis_commands::END
+    } else {
+        ""
     };
-    source.read(prefix, Order::Ring, write_rest)?;
-    write!(output, "{}{}", encoder.finish()?, line(Mark::End(count))).map_err(Error::Output)?;
-    output.flush().map_err(Error::Output)
-}
-
-fn read_scan(
-    mut scan: Scan<'_>,
-    mut write: impl FnMut(Chunk) -> Result<(), Error>,
-) -> Result<(), Error> {
-    while let Some(chunk) = scan.next_chunk()? {
-        write(chunk)?;
-    }
-    Ok(())
+    write!(output, "{end}{}", line(Mark::End(count))).map_err(Error::Output)?;
+    output.flush().map_err(Error::Output)?;
+    Ok(Dumped {
+        pairs: count,
+        omitted: encoder.omitted,
+    })
 }
 
 /// Returns true if `text` has no lines other than those that a dump without pairs can have.
@@ -258,24 +192,6 @@ pub(crate) fn is_empty_dump(text: &[u8]) -> bool {
     let header = DumpFormat::Csv.header();
     text.split_inclusive(|byte| *byte == b'\n')
         .all(|line| line == header.as_bytes() || Mark::of(line.trim_ascii_end()).is_some())
-}
-
-/// Reads all pairs with a prefix as one chunk, without walking through the other keys. Such pairs arrive in byte
-/// order, so they can only be written in ring order if they all fit into memory. Returns `None` if they do not.
-fn read_if_few(client: &RingClient, prefix: &[u8]) -> Result<Option<Chunk>, Error> {
-    if prefix.is_empty() {
-        return Ok(None);
-    }
-    let (mut scan, mut keys, mut bytes) = (Scan::new(client, prefix, true), Vec::new(), 0);
-    while let Some(chunk) = scan.next_chunk()? {
-        bytes += chunk.keys.iter().map(size).sum::<usize>();
-        if bytes > MAX_SORTED {
-            return Ok(None);
-        }
-        keys.extend(chunk.keys);
-    }
-    let stripes = STRIPES;
-    Ok(Some(Chunk { keys, stripes }))
 }
 
 fn csv_row(key: &[u8], value: &[u8], expires_at: Option<i64>) -> String {

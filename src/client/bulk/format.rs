@@ -65,34 +65,9 @@ pub(crate) enum Expiry {
     After(i64),
 }
 
-/// The reason why a row could not be parsed.
-#[derive(Debug, thiserror::Error)]
-pub(super) enum BadRow {
-    /// The row has only one field. In the first row of a file, this usually means that the row is a title.
-    #[error("there is no {separator} between a key and a value")]
-    NoSeparator {
-        /// The name of the separator, such as "comma".
-        separator: &'static str,
-    },
-    /// Any other problem, as a message for the user.
-    #[error("{0}")]
-    Other(String),
-}
-
-impl From<String> for BadRow {
-    fn from(message: String) -> BadRow {
-        BadRow::Other(message)
-    }
-}
-
-impl From<&str> for BadRow {
-    fn from(message: &str) -> BadRow {
-        BadRow::Other(message.into())
-    }
-}
-
-/// The result of parsing one row. `Ok(None)` means that the row is valid but contains no pair.
-pub(super) type Parsed = Result<Option<Pair>, BadRow>;
+/// The result of parsing one row. `Ok(None)` means that the row is valid but contains no pair, and an error is a
+/// message for the user.
+pub(super) type Parsed = Result<Option<Pair>, String>;
 
 pub(super) fn from_hex(digits: &[u8]) -> Result<Vec<u8>, String> {
     hex::decode(digits)

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::attributes::{Layout, OtherFields};
 use super::format::{Pair, Parsed, ReadOptions, from_hex};
-use super::lines::{NOT_UTF8, Sample};
+use super::lines::Sample;
 use super::tsv::decode_key;
 
 /// The fields that `storeget --json` adds for information. Nothing is lost without them.
@@ -21,7 +21,7 @@ pub(super) struct Object<'a>(BTreeMap<String, &'a RawValue>);
 
 impl<'a> Object<'a> {
     pub fn parse(line: &'a [u8]) -> Result<Object<'a>, String> {
-        serde_json::from_str(str::from_utf8(line).or(Err(NOT_UTF8))?)
+        serde_json::from_slice(line)
             .map(Object)
             .map_err(|e| match e.is_data() {
                 true => "this line is not a JSON object".into(),
@@ -102,11 +102,7 @@ impl<'a> Object<'a> {
             expiry: None,
         };
         for (attribute, name) in others.attributes(rest.map(|(name, _)| (name.as_str(), name))) {
-            let layout = if name == "expires_at" {
-                Layout::Dump
-            } else {
-                Layout::Foreign
-            };
+            let layout = Layout::of(name == "expires_at");
             let field = self
                 .required(name)
                 .unwrap_or_else(|_| self.0[name].get().into());

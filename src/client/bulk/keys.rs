@@ -1,10 +1,12 @@
 //! Reads a list of keys, one per line. Every command that takes keys from a file uses this reader.
 //!
-//! The file may be compressed with gzip, may be in UTF-8 or UTF-16, and may use any line endings. Spaces are
+//! The file may be compressed with gzip, and may use any encoding and line endings. Spaces are
 //! part of a key. An empty line stands for the empty key. Empty lines after the last key are ignored, because
 //! editors often leave them there.
 
 use std::io::Read;
+
+use encoding_rs::Encoding;
 
 use super::json::Object;
 use super::lines::{Lines, unreadable};
@@ -18,7 +20,7 @@ pub enum Escapes {
     /// Backslash escapes are decoded. A line may also be output of `storelist --long`, `storelist --json` or
     /// `storeget --json`, in which case the key is extracted from it.
     Decoded,
-    /// The bytes of the line are used as the key without any decoding.
+    /// The line is the key. The commands that read such lists also have the option `--null`.
     Literal,
 }
 
@@ -39,10 +41,18 @@ impl<'a> Keys<'a> {
     /// # Errors
     /// Returns [`Error::Usage`] if the input is not a supported kind of text file, and [`Error::Io`] if it
     /// cannot be read.
-    pub fn open(input: impl Read + 'a, escapes: Escapes) -> Result<Keys<'a>, Error> {
-        let text = Text::open(input, None).map_err(unreadable)?;
+    pub fn open(
+        input: impl Read + 'a,
+        encoding: Option<&'static Encoding>,
+        escapes: Escapes,
+    ) -> Result<Keys<'a>, Error> {
+        let mut lines = Lines::new(Text::open(input, encoding).map_err(unreadable)?.bytes);
+        if escapes == Escapes::Literal {
+            lines.if_not_text = "use --null if zero bytes separate the names, and --encoding for UTF-16 without a \
+                byte-order mark";
+        }
         Ok(Keys {
-            lines: Lines::new(text.bytes),
+            lines,
             escapes,
             returned: 0,
             has_ended: false,
@@ -119,7 +129,7 @@ mod tests {
     use flate2::{Compression, read::GzEncoder};
 
     fn read(file: impl Read, escapes: Escapes) -> Result<Vec<String>, String> {
-        let keys = Keys::open(file, escapes).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        let keys = Keys::open(file, None, escapes).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         let text = |key: &Vec<u8>| String::from_utf8_lossy(key).into_owned();
         Ok(keys.map_err(|e| e.to_string())?.iter().map(text).collect())
     }
@@ -131,7 +141,8 @@ mod tests {
     #[test]
     fn encodings_line_ends_and_gzip_do_not_change_the_keys() {
         for text in ["a\nb c\né\n", "\u{feff}a\r\nb c\r\né\r\n\r\n", "a\rb c\né"] {
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+            let marked = format!("\u{feff}{}", text.trim_prefix('\u{feff}'));
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
             for file in [
                 Vec::from(text),
                 utf16(u16::to_le_bytes),
@@ -145,6 +156,28 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn bytes_that_are_not_text_are_reported_instead_of_guessed_at() {
+        for (file, cause) in [
+            (
+                &b"1\x002\x00"[..],
+                "line 1: there is a zero byte, so this is not text: use --null",
+            ),
+            (b"a\0\n\0b\0\n\0", "--encoding for UTF-16"),
+            (b"a\ncaf\xe9\n", "line 2: this is not valid UTF-8"),
+        ] {
+            let error = read(file, Escapes::Literal).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
+        let mut given = Keys::open(
+            &b"caf\xe9\n"[..],
+            Some(encoding_rs::WINDOWS_1252),
+            Escapes::Literal,
+        )
+        .unwrap();
+        assert_eq!(given.next().unwrap().unwrap(), "café".as_bytes());
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Cursor, ErrorKind, Read};
 
-use memchr::memchr2;
+use memchr::memchr3;
 
 use super::format::invalid;
 use super::tsv::{BadLine, is_too_long};
@@ -11,9 +11,9 @@ use crate::base::error::Error;
 /// The size limit of a sample in bytes. The line that reaches the limit is still included in full.
 const SAMPLE_SIZE: usize = 256 * 1024;
 
-/// The error message for a line that must be text but is not valid UTF-8.
-pub(super) const NOT_UTF8: &str =
-    "this is not valid UTF-8: specify the file's encoding, for example --encoding windows-1252";
+/// Why a file may have a zero byte, and what to do.
+const NOT_TEXT: &str = "save a workbook as CSV, unpack an archive, and give --encoding for UTF-16 without \
+    a byte-order mark";
 
 /// The first lines of a file, which are used to detect its format.
 pub(super) struct Sample {
@@ -43,6 +43,8 @@ impl Sample {
 /// Reads one line at a time and holds the current line.
 pub(super) struct Lines<'a> {
     input: Box<dyn BufRead + 'a>,
+    /// The advice in the error for a zero byte.
+    pub if_not_text: &'static str,
     /// The current line, without its line ending.
     pub text: Vec<u8>,
     /// The ending of the current line. It is empty if the input ends in the middle of the line.
@@ -55,6 +57,7 @@ impl<'a> Lines<'a> {
     pub fn new(input: impl BufRead + 'a) -> Lines<'a> {
         Lines {
             input: Box::new(input),
+            if_not_text: NOT_TEXT,
             text: Vec::new(),
             end: b"",
             number: 0,
@@ -69,12 +72,18 @@ impl<'a> Lines<'a> {
         self.number += 1;
         while self.end.is_empty() && self.peek()?.is_some() {
             let bytes = self.input.fill_buf()?;
-            let length = memchr2(b'\n', b'\r', bytes).unwrap_or(bytes.len());
+            let length = memchr3(b'\n', b'\r', 0, bytes).unwrap_or(bytes.len());
             let before = self.text.len();
             self.text.extend_from_slice(&bytes[..length]);
             self.end = match bytes.get(length) {
                 Some(b'\n') => b"\n",
-                Some(_) => b"\r",
+                Some(b'\r') => b"\r",
+                Some(_) => {
+                    let advice = self.if_not_text;
+                    return Err(invalid(format!(
+                        "there is a zero byte, so this is not text: {advice}"
+                    )));
+                }
                 None => b"",
             };
             self.input.consume(length + self.end.len());

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use log::warn;
 
+use super::duplicates::Duplicates;
 use super::format::{Expiry, Pair};
 use super::pairs::Pairs;
 use super::progress::Progress;
@@ -46,34 +47,6 @@ pub struct Stopped {
     pub line: u64,
     /// What is wrong with the line, or why the write failed.
     pub reason: Error,
-}
-
-/// Details about a completed load that the user should be warned about.
-#[derive(Debug, Default)]
-pub struct Loaded {
-    /// The number of lines that were skipped because their values had expired. Their keys are left unchanged.
-    pub expired: u64,
-    /// The key on the last line, if that line does not end with a newline and so may have been truncated.
-    pub unterminated: Option<Vec<u8>>,
-}
-
-impl Loaded {
-    /// Logs a warning if expired lines were skipped, and another if the last line may have been truncated.
-    pub fn warn(&self) {
-        if self.expired > 0 {
-            let skipped = counted(self.expired, "line");
-            warn!(
-                "skipped {skipped} with an expiry time in the past; the affected keys were left unchanged"
-            );
-        }
-        if let Some(key) = &self.unterminated {
-            warn!(
-                "the last line (key {}) does not end with a newline. If the file was truncated, this key \
-                 has an incomplete value and the lines after it are missing",
-                Key::new(key)
-            );
-        }
-    }
 }
 
 /// The write that one line of a file, or one key of another server, requests.
@@ -189,7 +162,9 @@ pub(crate) struct Writes<'a> {
     deletes_expired: bool,
     /// How far this host's clock is ahead of the cluster's clocks, in milliseconds.
     clock_error: i64,
+    /// The number of lines that were skipped because their values had expired.
     expired: u64,
+    duplicates: Duplicates,
     /// The number of bad lines so far. `listed` holds the messages for the first [`MAX_LISTED`] of them.
     pub bad: u64,
     listed: Vec<String>,
@@ -202,6 +177,7 @@ impl<'a> Writes<'a> {
             skips_bad: false,
             deletes_expired,
             expired: 0,
+            duplicates: Duplicates::default(),
             clock_error: 0,
             bad: 0,
             listed: Vec::new(),
@@ -220,6 +196,7 @@ impl<'a> Writes<'a> {
                     });
                     let is_live = expires_at.is_none_or(|time| time > unix_millis());
                     if is_live || self.deletes_expired {
+                        self.duplicates.add(number, &key);
                         let value = is_live.then(|| Value::from(value).until(expires_at));
                         return Ok(Some(Line { number, key, value }));
                     }
@@ -234,13 +211,6 @@ impl<'a> Writes<'a> {
             }
         }
         Ok(None)
-    }
-
-    fn loaded(&self) -> Loaded {
-        Loaded {
-            expired: self.expired,
-            unterminated: self.pairs.unterminated.clone(),
-        }
     }
 
     /// Logs the first [`MAX_LISTED`] bad lines, and the number of bad lines beyond that limit.
@@ -263,13 +233,27 @@ impl<'a> Writes<'a> {
                 counted(self.pairs.empty, "line")
             );
         }
-        if let Some(warning) = self.pairs.escape_warning() {
+        for warning in self
+            .pairs
+            .field_warnings()
+            .into_iter()
+            .chain(self.duplicates.warning())
+        {
             warn!("{warning}");
         }
-        if let Some(warning) = self.pairs.field_warning() {
-            warn!("{warning}");
+        if self.expired > 0 {
+            let skipped = counted(self.expired, "line");
+            warn!(
+                "skipped {skipped} with an expiry time in the past; the affected keys were left unchanged"
+            );
         }
-        self.loaded().warn();
+        if let Some(key) = &self.pairs.unterminated {
+            warn!(
+                "the last line (key {}) does not end with a newline. If the file was truncated, this key \
+                 has an incomplete value and the lines after it are missing",
+                Key::new(key)
+            );
+        }
     }
 }
 

@@ -1,12 +1,14 @@
-//! The begin and end markers that `storedump --end` writes, so that a truncated dump can be detected.
+//! The begin and end markers that `storedump` writes, and the check by which they reveal a truncated dump.
 //!
 //! A truncated file has lost its end marker, so the begin marker is needed to tell the reader to expect one.
 //! A marker cannot be mistaken for a pair. The TSV and CSV markers contain no tab or comma, and the JSON
-//! markers have no `key` field.
+//! markers have no `key` field. A dump on stdout has a [count](super::tsv) in its first line instead.
 //!
 //! Dumps use format 1. If a future format would be misread by this version, its dumps must start with the
 //! line `# storedump: format 2`, which this version rejects. Write that line only in dumps that need the new
 //! format, and keep the ability to read format 1.
+
+use std::mem::{replace, take};
 
 use crate::base::plural::counted;
 
@@ -65,24 +67,38 @@ impl Mark {
 /// Checks that the number of rows in a dump matches its markers. A file may contain several dumps in a row.
 #[derive(Default)]
 pub(super) struct Tally {
-    /// The number of rows since the last marker, including bad rows.
+    /// The number of rows in the file so far, including bad rows.
     pub rows: u64,
+    /// The number of rows before the last marker.
+    before_marker: u64,
     /// True if a begin marker has been read and its end marker has not.
-    pub awaits_end: bool,
+    awaits_end: bool,
+    /// The sum of the counts so far. They are compared only at the end, so that a dump may be sorted.
+    pub promised: u64,
 }
 
 impl Tally {
-    /// Checks a marker against the rows counted so far, and resets the count. Pass `None` at the end of the file.
+    /// Returns true if the rows so far belong to a dump that says where it ends.
+    pub fn is_marked(&self) -> bool {
+        self.awaits_end || self.promised > 0
+    }
+
+    /// Checks a marker against the rows since the last one. Pass `None` at the end of the file.
     pub fn check(&mut self, mark: Option<Mark>) -> Result<(), String> {
-        let Tally { rows, awaits_end } = std::mem::take(self);
-        self.awaits_end = mark == Some(Mark::Begin);
+        let rows = self.rows - replace(&mut self.before_marker, self.rows);
+        let awaited_end = replace(&mut self.awaits_end, mark == Some(Mark::Begin));
         let found = counted(rows, "pair");
         match mark {
             Some(Mark::End(pairs)) if pairs != rows => Err(format!(
                 "the dump contains {found}, but its end marker says that it should contain {pairs}"
             )),
-            Some(Mark::Begin) | None if awaits_end => Err(format!(
+            Some(Mark::Begin) | None if awaited_end => Err(format!(
                 "the dump was truncated after {found}: its end marker is missing"
+            )),
+            None if self.rows < self.promised => Err(format!(
+                "the dump was truncated after {} of its {} pairs; if you filter its lines, use storedump --no-end",
+                self.rows,
+                take(&mut self.promised)
             )),
             _ => Ok(()),
         }

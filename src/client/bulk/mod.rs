@@ -8,8 +8,9 @@
 //! [`dump`] exports a store to a file, by default in the format that [`tsv`] defines. [`progress`] shows how
 //! far an import or an export has got.
 
-pub(crate) mod attributes;
+mod attributes;
 pub mod dump;
+mod duplicates;
 pub(crate) mod format;
 pub(crate) mod json;
 pub mod keys;

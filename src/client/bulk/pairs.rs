@@ -2,8 +2,8 @@
 
 use std::io::Read;
 
-use super::attributes::{OtherFields, Refuted};
-use super::format::{BadRow, Format, Pair, ReadOptions};
+use super::attributes::OtherFields;
+use super::format::{Format, Pair, ReadOptions};
 use super::json::{self, Object};
 use super::lines::{Lines, Sample, unreadable};
 use super::marks::{Mark, Tally, check_format};
@@ -14,30 +14,21 @@ use crate::base::error::Error;
 use crate::protocol::limits::MAX_KEY;
 
 enum Parser {
-    TableReader(Box<TableReader>),
-    Json(ReadOptions, OtherFields),
-}
-
-impl Parser {
-    fn other_fields(&mut self) -> &mut OtherFields {
-        match self {
-            Parser::TableReader(table) => table.other_fields(),
-            Parser::Json(_, others) => others,
-        }
-    }
+    Table(Box<TableReader>),
+    Json,
 }
 
 /// Reads the pairs of a file.
 pub(crate) struct Pairs<'a> {
     lines: Lines<'a>,
     parser: Parser,
+    options: ReadOptions,
+    others: OtherFields,
     tally: Tally,
     /// The number of the line on which the most recent row starts. Numbers start at 1.
     pub line: u64,
     /// A description of the detected format, for the user.
     pub description: String,
-    /// Warnings about parts of the file that may be read differently from what the user intends.
-    pub warnings: Vec<String>,
     /// The number of rows without a pair. These are rows that consist only of separators, and JSON objects for
     /// keys that `storeget` did not find.
     pub empty: u64,
@@ -46,19 +37,6 @@ pub(crate) struct Pairs<'a> {
 }
 
 impl<'a> Pairs<'a> {
-    fn new(lines: Lines<'a>, parser: Parser) -> Pairs<'a> {
-        Pairs {
-            lines,
-            parser,
-            tally: Tally::default(),
-            line: 0,
-            description: String::new(),
-            warnings: Vec::new(),
-            empty: 0,
-            unterminated: None,
-        }
-    }
-
     /// Opens a file and detects its format from the first `sampled` lines.
     ///
     /// # Errors
@@ -77,50 +55,34 @@ impl<'a> Pairs<'a> {
         let sample = lines.sample(options.skip_lines, sampled);
         let mut sample = sample.map_err(|e| lines.located(unreadable(e)))?;
         sample.is_unix &= text.encoding.is_none();
-        let mut warnings = Vec::new();
-        let mut parser = parser_of(&sample, options, &mut warnings).map_err(Error::Usage)?;
-        parser.other_fields().dismiss(refuted_by(&sample, options)?);
+        let mut others = OtherFields::new(options);
+        let parser = parser_of(&sample, options, &mut others).map_err(Error::Usage)?;
         let description = match &parser {
-            Parser::TableReader(table) => table.describe() + &packing,
-            Parser::Json(..) => format!("JSON Lines{packing}"),
+            Parser::Table(table) => table.describe() + &packing,
+            Parser::Json => format!("JSON Lines{packing}"),
         };
         Ok(Pairs {
+            lines,
+            parser,
+            options: options.clone(),
+            others,
+            tally: Tally::default(),
+            line: 0,
             description,
-            warnings,
-            ..Pairs::new(lines, parser)
+            empty: 0,
+            unterminated: None,
         })
     }
 
-    /// Returns true if every line is parsed as a line of a TSV dump. This is the default format, so the user
-    /// does not need to see its description.
+    /// Returns true if the lines are just keys, tabs and values. This is the default format, so the user does not need
+    /// to see its description.
     pub fn is_like_dump(&self) -> bool {
-        matches!(&self.parser, Parser::TableReader(table) if table.is_like_dump())
+        matches!(&self.parser, Parser::Table(table) if table.is_like_dump())
     }
 
-    /// Returns a warning if escapes were decoded in the rows so far, although the file may not be a dump.
-    pub fn escape_warning(&self) -> Option<String> {
-        match &self.parser {
-            Parser::TableReader(table) => table.escape_warning(),
-            Parser::Json(..) => None,
-        }
-    }
-
-    /// Returns a warning that names the ignored and the applied fields of the rows so far, if there are any.
-    pub fn field_warning(&self) -> Option<String> {
-        match &self.parser {
-            Parser::TableReader(table) => table.field_warning(),
-            Parser::Json(_, others) => others.warning(),
-        }
-    }
-
-    /// Returns the fields, such as `db`, that the rows so far have shown to mean something else.
-    pub fn refuted(&mut self) -> Refuted {
-        self.parser.other_fields().refuted.clone()
-    }
-
-    /// Ignores these fields in every row.
-    pub fn dismiss(&mut self, refuted: Refuted) {
-        self.parser.other_fields().dismiss(refuted);
+    /// Returns the warnings that name the ignored and the applied fields of the rows so far.
+    pub fn field_warnings(&self) -> Vec<String> {
+        self.others.warnings()
     }
 
     /// Returns the next pair, or a message that explains why the next row is bad. Returns `None` at the end of
@@ -150,18 +112,24 @@ impl<'a> Pairs<'a> {
     fn read_row(&mut self) -> Result<Result<Option<Pair>, String>, Error> {
         let mut may_be_cut = false;
         let parsed = match &mut self.parser {
-            Parser::Json(options, others) => Object::parse(&self.lines.text)
-                .map_err(BadRow::from)
-                .and_then(|object| object.pair(options, others)),
-            Parser::TableReader(table) => {
-                let parsed = table.read(&mut self.lines).map_err(unreadable)?;
+            Parser::Json => Object::parse(&self.lines.text)
+                .and_then(|object| object.pair(&self.options, &mut self.others)),
+            Parser::Table(table) => {
+                let parsed = table
+                    .read(&mut self.lines, &mut self.others)
+                    .map_err(unreadable)?;
                 if self.line <= table.top {
                     return Ok(Ok(None));
                 }
+                self.tally.promised = self
+                    .tally
+                    .promised
+                    .saturating_add(table.row.count.unwrap_or(0));
                 may_be_cut = self.lines.end.is_empty();
                 parsed
             }
         };
+        let may_be_dump = matches!(self.options.format, None | Some(Format::Tsv));
         self.tally.rows += 1;
         let bad = match parsed {
             Err(why) => self.explained(&why),
@@ -171,8 +139,14 @@ impl<'a> Pairs<'a> {
             Ok(Some(pair)) if is_too_large(&pair.value) => {
                 BadLine::LongValue(pair.value.len()).to_string()
             }
-            Ok(_) if may_be_cut && self.tally.awaits_end => {
+            Ok(_) if may_be_cut && self.tally.is_marked() => {
                 "the dump was truncated in the middle of this line".into()
+            }
+            // The count of a dump on stdout is at the end of its first line.
+            Ok(_) if may_be_cut && may_be_dump && self.lines.number == 1 => {
+                "the only line has no end, so it may be the beginning of a truncated dump: end it with a newline, or \
+                 use --format plain-tsv or --format csv"
+                    .into()
             }
             Ok(pair) => {
                 self.empty += u64::from(pair.is_none());
@@ -187,7 +161,7 @@ impl<'a> Pairs<'a> {
     }
 
     /// Returns the message for the most recent bad row, with a hint about the likely cause.
-    fn explained(&self, why: &BadRow) -> String {
+    fn explained(&self, why: &str) -> String {
         let Lines {
             text, end, number, ..
         } = &self.lines;
@@ -198,7 +172,9 @@ impl<'a> Pairs<'a> {
             _ if *number > self.line => format!("{why}; this row continues until line {number}"),
             _ if end.is_empty() => format!("{why}; the file may have been truncated in this line"),
             [b'#', ..] | [b'/', b'/', ..] => format!("{why}; if this line is a comment, remove it"),
-            _ if self.tally.rows == 1 && matches!(why, BadRow::NoSeparator { .. }) => {
+            _ if self.tally.rows == 1
+                && matches!(&self.parser, Parser::Table(table) if table.row.len() == 1) =>
+            {
                 format!("{why}; if this line is a title, use --skip-lines {number}")
             }
             _ => why.to_string(),
@@ -206,18 +182,10 @@ impl<'a> Pairs<'a> {
     }
 }
 
-/// Returns the fields that the rows of the sample show to mean something else.
-fn refuted_by(sample: &Sample, options: &ReadOptions) -> Result<Refuted, Error> {
-    let parser = parser_of(sample, options, &mut Vec::new()).map_err(Error::Usage)?;
-    let mut trial = Pairs::new(sample.lines(), parser);
-    while let Ok(Some(_)) = trial.next() {}
-    Ok(trial.refuted())
-}
-
 fn parser_of(
     sample: &Sample,
     options: &ReadOptions,
-    warnings: &mut Vec<String>,
+    others: &mut OtherFields,
 ) -> Result<Parser, String> {
     let mut first = sample.lines();
     if first.advance().is_ok() {
@@ -228,15 +196,14 @@ fn parser_of(
         _ => Origin::of(sample),
     };
     let may_be_json =
-        options.format.is_none() && options.separator.is_none() && origin.is_foreign();
+        options.format.is_none() && options.separator.is_none() && origin == Origin::Other;
     let is_json = options.format == Some(Format::Json);
     let looks_like_json = (may_be_json || is_json) && json::begins(sample)?;
     if is_json || looks_like_json {
-        return Ok(Parser::Json(options.clone(), OtherFields::new(options)));
+        return Ok(Parser::Json);
     }
-    Ok(Parser::TableReader(
-        TableReader::of(sample, origin, options, warnings)?.into(),
-    ))
+    let table = TableReader::of(sample, origin, options, others)?;
+    Ok(Parser::Table(table.into()))
 }
 
 #[cfg(test)]

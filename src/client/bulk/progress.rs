@@ -66,6 +66,12 @@ impl Progress {
         self.bar.inc(done as u64);
     }
 
+    /// Forgets the keys and the work so far.
+    pub(crate) fn restart(&self) {
+        self.keys.store(0, Relaxed);
+        self.bar.reset();
+    }
+
     /// Returns the number of keys that are complete.
     pub fn keys(&self) -> u64 {
         self.keys.load(Relaxed)

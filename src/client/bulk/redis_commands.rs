@@ -5,8 +5,8 @@
 //! stops early, the server answers with a protocol error.
 //!
 //! A pipe goes on after an error. If a server lacks a database, its keys therefore land in the database that was
-//! selected before. Only a script can prevent that, but not every user may run scripts. Plain commands limit the damage
-//! through their [order](early_databases).
+//! selected before. So a key of the databases 1 to 15 is never written under its own name by a plain command. It is
+//! built under a scratch name and copied to its database, or written by a script that selects the database itself.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -14,7 +14,7 @@ use std::io::Write;
 use super::redis_streams::write_stream;
 use crate::protocol::collections::stream::Stream;
 use crate::protocol::collections::{Collection, Contents, Kind};
-use crate::protocol::databases::{DATABASES, Database};
+use crate::protocol::databases::Database;
 
 /// The first byte of a command.
 pub(crate) const BEGIN: &str = "*";
@@ -30,6 +30,9 @@ const IN_DATABASE: &[u8] =
     b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],KEYS[1],unpack(ARGV,3))";
 const SUBCOMMAND_IN_DATABASE: &[u8] =
     b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],ARGV[3],KEYS[1],unpack(ARGV,4))";
+
+/// The name under which a key is built before it is copied.
+const SCRATCH: &[u8] = b"storedump:k7q2x9vw4m";
 
 /// A pair that Redis cannot hold: a damaged collection, a value of a later release, or a key in no database.
 pub(super) struct Untranslatable;
@@ -58,59 +61,64 @@ impl Commands {
         output: &mut Vec<u8>,
     ) -> Result<(), Untranslatable> {
         let database = Database::of(key).ok_or(Untranslatable)?;
+        let number = database.number().to_string();
+        let number = number.as_bytes();
         if self.selected.replace(database) != Some(database) {
-            append(
-                &[b"SELECT", database.number().to_string().as_bytes()],
-                output,
-            );
+            append(&[b"SELECT", number], output);
         }
         let key = database.name(key);
-        let mut write = |name: &str, arguments: &[&[u8]]| {
-            let name = Vec::from_iter(name.split(' ').map(str::as_bytes));
-            if self.uses_scripts && database.number() > 0 {
-                let number = database.number().to_string();
+        if database.number() == 0 {
+            return write_value(value, expires_at, plainly(key, output));
+        }
+        if self.uses_scripts {
+            return write_value(value, expires_at, |name, arguments| {
+                let name = Vec::from_iter(name.split(' ').map(str::as_bytes));
                 let script = match name.len() {
                     1 => IN_DATABASE,
                     _ => SUBCOMMAND_IN_DATABASE,
                 };
-                let eval = [b"EVAL", script, b"1", key, number.as_bytes()];
+                let eval = [b"EVAL", script, b"1", key, number];
                 append(&[&eval, &name[..], arguments].concat(), output);
-            } else {
-                append(&[&name, &[key][..], arguments].concat(), output);
-            }
-        };
-        match Contents::of(value.into()) {
-            Contents::String(string) => write("SET", &[&string]),
-            Contents::Collection(mut collection) => {
-                collection.unpack().or(Err(Untranslatable))?;
-                write("DEL", &[]);
-                write_items(&collection, &mut write);
-                collection.check().or(Err(Untranslatable))?;
-            }
-            Contents::LargeString(_) | Contents::Unreadable(_) => return Err(Untranslatable),
+            });
         }
-        // `SET` takes a date only from Redis 6.2 on.
-        if let Some(date) = expires_at {
-            write("PEXPIREAT", &[date.to_string().as_bytes()]);
+        let written = write_value(value, expires_at, plainly(SCRATCH, output));
+        if written.is_ok() {
+            append(&[b"COPY", SCRATCH, key, b"DB", number, b"REPLACE"], output);
         }
-        Ok(())
+        append(&[b"DEL", SCRATCH], output);
+        written
     }
 }
 
-/// Returns the databases whose keys must precede all others in a dump of `prefix` as plain commands.
-///
-/// They are in descending order, and database 0 follows them. The databases that a server lacks thus come first, and
-/// their keys cannot overwrite those that the dump has for the other databases.
-pub(super) fn early_databases(prefix: &[u8]) -> Vec<Database> {
-    let lies_in_one_database = !prefix.is_empty() && Database::of(prefix).is_some();
-    if lies_in_one_database {
-        return Vec::new();
+/// Returns a function that appends a command for `key`, given its name and its further arguments.
+fn plainly(key: &[u8], output: &mut Vec<u8>) -> impl FnMut(&str, &[&[u8]]) {
+    move |name, arguments| {
+        let name = Vec::from_iter(name.split(' ').map(str::as_bytes));
+        append(&[&name, &[key][..], arguments].concat(), output);
     }
-    (1..DATABASES as i64)
-        .rev()
-        .filter_map(Database::new)
-        .filter(|database| database.prefix().starts_with(prefix))
-        .collect()
+}
+
+/// Passes the commands that give a key this value to `write`.
+fn write_value(
+    value: &[u8],
+    expires_at: Option<i64>,
+    mut write: impl FnMut(&str, &[&[u8]]),
+) -> Result<(), Untranslatable> {
+    match Contents::of(value.into()) {
+        Contents::String(string) => write("SET", &[&string]),
+        Contents::Collection(mut collection) => {
+            collection.unpack().or(Err(Untranslatable))?;
+            write("DEL", &[]);
+            write_items(&collection, &mut write);
+            collection.check().or(Err(Untranslatable))?;
+        }
+        Contents::LargeString(_) | Contents::Unreadable(_) => return Err(Untranslatable),
+    }
+    // `SET` takes a date only from Redis 6.2 on.
+    if let Some(date) = expires_at {
+        write("PEXPIREAT", &[date.to_string().as_bytes()]);
+    }
+    Ok(())
 }
 
 fn write_items(collection: &Collection<'_>, mut write: impl FnMut(&str, &[&[u8]])) {

@@ -7,11 +7,14 @@
 //! backslash are escaped as `\t`, `\n`, `\r` and `\\`. Other control characters, byte-order marks and bytes
 //! that are not valid UTF-8 are escaped as `\x` followed by two hexadecimal digits.
 //!
-//! The decoder also accepts invalid UTF-8 that is not escaped, and a `\x` escape for any byte. It rejects
-//! input that would be ambiguous: a second tab, a carriage return, a byte-order mark at the start of a line,
-//! and an unknown escape.
+//! In a dump on stdout, which has no lines but its pairs, the first line ends with another tab, `pairs=` and the number
+//! of lines.
+//!
+//! The decoder also accepts a `\x` escape for any byte. It rejects input that would be ambiguous: a second tab, a
+//! carriage return, a byte-order mark at the start of a line, and an unknown escape.
 
 use std::borrow::Cow;
+use std::str::FromStr;
 
 use memchr::memmem;
 
@@ -22,12 +25,14 @@ use crate::protocol::limits::{MAX_COLLECTION, MAX_KEY, MAX_VALUE};
 /// The length of the longest escape of one byte: `\xff`.
 const MAX_ESCAPE: usize = 4;
 
-/// The text that precedes an expiry time, and the maximum number of characters in that time.
+/// The texts that precede an expiry time and the number of pairs, and the maximum number of characters in each number.
 const EXPIRES: &str = "\texpires=";
+const PAIRS: &str = "\tpairs=";
 const MAX_DIGITS: usize = 20;
 
 /// The maximum length of a line in bytes, not counting its newline. Only a line with a Redis collection may be longer.
-pub const MAX_LINE: usize = (MAX_KEY + MAX_VALUE) * MAX_ESCAPE + 1 + EXPIRES.len() + MAX_DIGITS;
+pub const MAX_LINE: usize =
+    (MAX_KEY + MAX_VALUE) * MAX_ESCAPE + 1 + EXPIRES.len() + PAIRS.len() + 2 * MAX_DIGITS;
 
 /// Returns true if a line, or the beginning of one, is too long for any pair. The line may be in any format of a dump.
 pub(super) fn is_too_long(line: &[u8]) -> bool {
@@ -104,6 +109,12 @@ pub fn encode(key: &[u8], value: &[u8], expires_at: Option<i64>, lines: &mut Vec
     lines.push(b'\n');
 }
 
+/// Adds the number of `pairs` in a dump to its first `line`, which ends with a newline.
+pub(crate) fn add_count(pairs: u64, line: &mut Vec<u8>) {
+    line.pop();
+    line.extend(format!("{PAIRS}{pairs}\n").bytes());
+}
+
 /// Escapes `bytes` and appends them to `line`. The appended bytes are always valid UTF-8.
 pub fn escape(bytes: &[u8], line: &mut Vec<u8>) {
     let is_plain = |byte: &u8| matches!(byte, b' '..=b'~') && *byte != b'\\';
@@ -132,9 +143,11 @@ pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
     if is_too_long(line) {
         return Err(BadLine::TooLong);
     }
-    let tab = line.iter().position(|byte| *byte == b'\t');
-    let (key, value) = line.split_at(tab.ok_or(BadLine::NoTab)?);
-    let (value, expires_at) = split_time(&value[1..]);
+    let Parts {
+        pair, expires_at, ..
+    } = Parts::of(line);
+    let tab = memchr::memchr(b'\t', pair).ok_or(BadLine::NoTab)?;
+    let (key, value) = (&pair[..tab], &pair[tab + 1..]);
     let (key, value) = (decode_key(key)?, unescape(value)?);
     if is_too_large(&value) {
         return Err(BadLine::LongValue(value.len()));
@@ -142,14 +155,42 @@ pub fn decode(line: &[u8]) -> Result<Pair<'_>, BadLine> {
     Ok((key, value, expires_at))
 }
 
-/// Splits the text after a key into the value and the expiry time, if there is one.
-pub(super) fn split_time(text: &[u8]) -> (&[u8], Option<i64>) {
-    let last = text.iter().rposition(|byte| *byte == b'\t');
-    let (value, rest) = text.split_at(last.unwrap_or(text.len()));
-    let rest = std::str::from_utf8(rest).unwrap_or_default();
-    match rest.strip_prefix(EXPIRES).map(str::parse) {
-        Some(Ok(time)) => (value, Some(time)),
-        _ => (text, None),
+/// A line, divided into its key and value and the numbers after them.
+pub(super) struct Parts<'a> {
+    pub pair: &'a [u8],
+    pub expires_at: Option<i64>,
+    /// The number of pairs in the dump.
+    pub count: Option<u64>,
+}
+
+impl Parts<'_> {
+    /// Divides a line. One that has other fields after its second is left whole.
+    pub fn of(line: &[u8]) -> Parts<'_> {
+        let end = memchr::memchr_iter(b'\t', line).nth(1);
+        let (pair, rest) = line.split_at(end.unwrap_or(line.len()));
+        let (rest, count) = split_number(rest, PAIRS);
+        match split_number(rest, EXPIRES) {
+            ([], expires_at) => Parts {
+                pair,
+                expires_at,
+                count,
+            },
+            _ => Parts {
+                pair: line,
+                expires_at: None,
+                count: None,
+            },
+        }
+    }
+}
+
+/// Removes the `label` and the number with which `text` ends, if it does.
+fn split_number<'a, T: FromStr>(text: &'a [u8], label: &str) -> (&'a [u8], Option<T>) {
+    let (start, last) = text.split_at(memchr::memrchr(b'\t', text).unwrap_or(0));
+    let digits = last.strip_prefix(label.as_bytes()).map(str::from_utf8);
+    match digits.and_then(|digits| digits.ok()?.parse().ok()) {
+        Some(number) => (start, Some(number)),
+        None => (text, None),
     }
 }
 

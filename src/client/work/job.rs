@@ -116,8 +116,8 @@ impl Job {
             Scan::new(&self.store, &self.worker_prefix, false),
             Vec::new(),
         );
-        while let Some(chunk) = scan.next_chunk()? {
-            for lock in chunk.keys {
+        while let Some(keys) = scan.next_keys()? {
+            for lock in keys {
                 ids.push(
                     lock.key[self.worker_prefix.len()..]
                         .escape_ascii()
@@ -151,8 +151,8 @@ impl Job {
     /// Deletes the records of all tasks, and returns their number.
     pub fn forget(&self) -> Result<usize, Error> {
         let (mut scan, mut count) = (Scan::new(&self.store, &self.task_prefix, false), 0);
-        while let Some(chunk) = scan.next_chunk()? {
-            for batch in chunk.keys.chunks(BATCH) {
+        while let Some(keys) = scan.next_keys()? {
+            for batch in keys.chunks(BATCH) {
                 let deletions =
                     Vec::from_iter(batch.iter().map(|task| (Key::new(&task.key), None)));
                 count += self.store.write_many(&deletions)?.len();
@@ -254,8 +254,8 @@ impl Job {
     /// Calls `visit` with the name, the record and the version of each task.
     fn for_each_task(&self, mut visit: impl FnMut(&[u8], Record, i64)) -> Result<(), Error> {
         let mut scan = Scan::new(&self.store, &self.task_prefix, true);
-        while let Some(chunk) = scan.next_chunk()? {
-            for task in chunk.keys {
+        while let Some(keys) = scan.next_keys()? {
+            for task in keys {
                 let record = decode(&task.key, task.value)?;
                 visit(&task.key[self.task_prefix.len()..], record, task.version);
             }

@@ -23,10 +23,8 @@ mod streams;
 mod users;
 mod watch;
 
-use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{ExitCode, Termination};
 
 use ::log::{error, warn};
@@ -36,7 +34,6 @@ use thrift::server::TProcessor;
 
 use crate::base::error::Error;
 use crate::client::Conditional;
-use crate::client::bulk::keys::{Escapes, Keys};
 use crate::node::Node;
 use crate::protocol::placement::Key;
 use crate::service::handler::{LocatorHandler, serve};
@@ -52,7 +49,7 @@ pub(crate) use help::after_help;
 pub(crate) use host::fit_to_threads;
 pub(crate) use log::log_above;
 pub(crate) use memory::MemoryPlan;
-pub(crate) use names::read_names;
+pub(crate) use names::TextOptions;
 pub use options::{ClientOptions, TlsOptions};
 pub(crate) use options::{NodeOptions, network_name};
 pub(crate) use password::{decode as decode_password, print_password_hash};
@@ -95,7 +92,7 @@ macro_rules! node_statuses {
              use; 3 if no suitable peer can be reached; 4 if the host does not have the address to \
              listen on or ran out of a resource",
             $failed,
-            "; 130 if a second signal forced the exit."
+            "; 7 if the peer does not trust this host; 130 if a second signal forced the exit."
         )
     };
 }
@@ -130,7 +127,7 @@ const MISSING: u8 = 1;
 /// The exit status if a conditional write found a different version than it expected.
 const DIFFERS: u8 = 5;
 
-/// The exit status if the user lacks a right.
+/// The exit status if the user lacks a right, or a node does not trust this host.
 const DENIED: u8 = 7;
 
 /// The exit status if a call failed.
@@ -195,15 +192,6 @@ pub(crate) fn read_value(input: impl Read, max: usize) -> Result<Vec<u8>, Error>
         )));
     }
     Ok(bytes)
-}
-
-/// Returns the keys given as arguments, followed by the keys in the `--keys-from` file.
-pub(crate) fn keys(arguments: Vec<OsString>, file: Option<PathBuf>) -> Result<Vec<Vec<u8>>, Error> {
-    let listed = file.map(|file| Keys::open(open_file(Some(&file))?, Escapes::Decoded));
-    let given = arguments.into_iter().map(|key| Ok(key.into_vec()));
-    given
-        .chain(listed.transpose()?.into_iter().flatten())
-        .collect()
 }
 
 /// Parses the options of a command, starts logging, runs `body` and returns the exit status. The options `O`
@@ -344,7 +332,7 @@ pub(crate) fn status_of_condition(key: &[u8], result: Conditional) -> ExitCode {
 /// Returns the exit status for an error.
 pub fn status(error: &Error) -> ExitCode {
     ExitCode::from(match error {
-        Error::Remote(..) if error.is_denied() => DENIED,
+        _ if error.is_denied() || error.is_untrusted() => DENIED,
         // The address may be assigned to the host a moment later, so a service manager must try again.
         Error::Bind(_, e) if e.kind() == io::ErrorKind::AddrNotAvailable => FAILED,
         Error::BadLocation(_) | Error::Bind(..) | Error::Usage(_) => 2,

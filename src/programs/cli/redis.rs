@@ -201,7 +201,7 @@ impl RedisOptions {
             let who = if has_tls {
                 "with a certificate"
             } else {
-                "who can connect to it"
+                "on a host that the node trusts"
             };
             warn!(
                 "the Redis password does not protect the Thrift port, which is open to anyone {who} and serves the \

@@ -25,9 +25,12 @@ pub struct Input {
 
     /// End keys with a zero byte, in input and output
     ///
-    /// Use this option with `find -print0` and `xargs -0`.
+    /// Use this option with `find -print0` and `xargs -0`. The keys then need not be text.
     #[arg(short = '0', long)]
     pub null: bool,
+
+    #[command(flatten)]
+    text: cli::TextOptions,
 }
 
 impl Input {
@@ -44,6 +47,6 @@ impl Input {
             warn!("reading keys from the terminal, one per line; press Ctrl-D to finish");
         }
         let (input, _) = cli::open(self.keys_from.as_deref())?;
-        cli::read_names(input, self.null, take)
+        self.text.read_names(input, self.null, take)
     }
 }

@@ -67,8 +67,8 @@ struct Options {
 
     /// Wait until the cluster has at least N nodes
     ///
-    /// Without this option, the first node to start is alone and owns every key. With --tag, only nodes
-    /// that have the tag are counted.
+    /// Give the number of nodes that share the list. The first node to start is alone and owns every key, so --mine
+    /// and --of need this option. With --tag, only nodes that have the tag are counted.
     #[arg(long, value_name = "N")]
     min_nodes: Option<usize>,
 
@@ -88,6 +88,13 @@ pub fn main() -> ExitCode {
 }
 
 fn locate(options: Options) -> Result<(), Error> {
+    if options.selection.divides() && options.min_nodes.is_none() {
+        return Err(Error::Usage(
+            "--mine and --of need --min-nodes N, where N is the number of nodes that share the list: until all of \
+             them have joined, several machines would get the same keys"
+                .into(),
+        ));
+    }
     drop(cli::stdout()?);
     let format = match (options.json, options.input.null) {
         (true, _) => Format::Json,

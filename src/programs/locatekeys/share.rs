@@ -1,6 +1,5 @@
 //! `Share`: computes the owners of a key, and decides whether the key belongs to the selected nodes.
 
-use std::net::{IpAddr, UdpSocket};
 use std::num::NonZeroUsize;
 
 use clap::Args;
@@ -12,6 +11,7 @@ use crate::base::location::Location;
 use crate::hashing::hash_ring::{HashRing, point};
 use crate::hashing::rendezvous::{self, Rendezvous, Weight};
 use crate::membership::Tags;
+use crate::sys::is_own_address;
 
 /// The maximum number of members that an error message lists.
 const NAMED: usize = 5;
@@ -20,13 +20,13 @@ const NAMED: usize = 5;
 pub struct Selection {
     /// Print only the keys that a node on this host owns
     ///
-    /// The owner column is omitted.
+    /// The owner column is omitted. This needs --min-nodes.
     #[arg(long, group = "whose")]
     mine: bool,
 
     /// Print only the keys that the given node owns
     ///
-    /// The owner column is omitted.
+    /// The owner column is omitted. This needs --min-nodes.
     #[arg(long, value_name = "HOST:PORT", group = "whose")]
     of: Option<Location>,
 
@@ -70,6 +70,11 @@ pub struct Share {
 }
 
 impl Selection {
+    /// Returns true if only the keys of some nodes are selected.
+    pub fn divides(&self) -> bool {
+        self.mine || self.of.is_some()
+    }
+
     /// Computes the selected share for these members. Fails if the host name in `--of` does not resolve.
     pub fn share(&self, members: &Members) -> Result<Share, Error> {
         let tagged = members.iter().filter(|(_, tags)| self.fits(tags));
@@ -182,20 +187,14 @@ fn meant_by(named: &Location, members: &Members) -> Result<Vec<Location>, Error>
     if !exact.is_empty() || !sockets.iter().any(|socket| socket.ip().is_loopback()) {
         return Ok(exact);
     }
-    let is_outer = |node: &&Location| {
-        node.address()
-            .parse()
-            .is_ok_and(|ip: IpAddr| !ip.is_loopback())
-    };
+    let is_outer = |node: &&Location| node.ip().is_some_and(|ip| !ip.is_loopback());
     let at_port = members.keys().filter(|node| node.port() == named.port());
     Ok(at_port.filter(is_outer).filter(is_local).cloned().collect())
 }
 
-/// Returns true if the node's address belongs to this host. Binding alone would not prove that, because some
-/// hosts allow binding to any address. Connecting the UDP socket also checks for a route, and sends no packet.
 fn is_local(node: &&Location) -> bool {
-    let socket = UdpSocket::bind((node.address(), 0));
-    socket.is_ok_and(|socket| socket.connect((node.address(), node.port())).is_ok())
+    let sockets = node.resolve().unwrap_or_default();
+    sockets.iter().any(|socket| is_own_address(socket.ip()))
 }
 
 #[cfg(test)]

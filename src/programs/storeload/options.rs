@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Parser;
-use encoding_rs::Encoding;
 
 use super::redis::Login;
 use crate::base::error::Error;
 use crate::client::bulk::format::{ExpiryUnit, Format, ReadOptions};
 use crate::client::ring::RingClient;
-use crate::programs::cli::{self, ClientOptions};
+use crate::programs::cli::{self, ClientOptions, TextOptions};
 
 /// The heading of the options that describe the file.
 const FILE: &str = "File";
@@ -22,9 +21,9 @@ const EXAMPLES: &[&str] = &[
 
 /// Import key-value pairs from a file, stdin or a Redis server, and wait until they are stored
 ///
-/// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped,
-/// may be encoded in UTF-8 or UTF-16, and may use any line endings. The format is detected automatically,
-/// and ambiguous input is refused. If a key appears more than once, the last line with that key wins.
+/// The command reads the output of `storedump`, plain TSV, CSV and JSON Lines. The input may be gzipped, and may use
+/// any line endings. Values are stored as the file has them. If the file can be read in two ways, the command names
+/// the option that decides. If a key appears more than once, the last line with that key wins, with a warning.
 ///
 /// A regular file is validated first. If the file contains an invalid line, nothing is stored and the command
 /// exits with status 2. A pipe can only be read once and cannot be validated first, so the lines before an
@@ -78,7 +77,7 @@ pub(super) struct Options {
     /// Unit of `expires_at`, which counts from 1970
     ///
     /// With this option, a row with a time in the past has expired, and a row with 0 or less never expires.
-    /// Without it, a row whose time is in doubt is stored without that time, with a warning.
+    /// Without it, a row whose time is in doubt is a bad line.
     #[arg(long, value_name = "UNIT", value_enum, conflicts_with_all = ["columns", "rest_as_json"], help_heading = FILE)]
     expiry_unit: Option<ExpiryUnit>,
 
@@ -108,9 +107,8 @@ pub(super) struct Options {
     #[arg(long, help_heading = FILE)]
     ragged: bool,
 
-    /// Text encoding, such as windows-1252 or shift_jis [default: UTF-8 or UTF-16]
-    #[arg(long, value_name = "NAME", value_parser = encoding, help_heading = FILE)]
-    encoding: Option<&'static Encoding>,
+    #[command(flatten, next_help_heading = FILE)]
+    text: TextOptions,
 
     #[command(flatten, next_help_heading = "Redis server")]
     pub login: Login,
@@ -151,7 +149,7 @@ impl Options {
         }
         let reading = ReadOptions {
             format: self.format,
-            encoding: self.encoding,
+            encoding: self.text.encoding,
             separator: self.separator,
             has_header: (self.header || self.no_header).then_some(self.header),
             skip_lines: self.skip_lines.unwrap_or(0),
@@ -182,9 +180,4 @@ fn separator(text: &str) -> Result<u8, &'static str> {
         [byte] if !b"\"\r\n".contains(byte) => Ok(*byte),
         _ => Err("expected `tab` or a single ASCII character other than a quote or a line break"),
     }
-}
-
-fn encoding(name: &str) -> Result<&'static Encoding, &'static str> {
-    let known = Encoding::for_label_no_replacement(name.as_bytes());
-    known.ok_or("unknown encoding; use a name such as utf-8, utf-16le, windows-1252, macintosh, shift_jis or gbk")
 }

@@ -83,7 +83,7 @@ fn save(store: &Store, directory: &Path, name: &str) -> Result<(PathBuf, u64), E
     );
     // The end marker shows if a second signal has cut the file short.
     let written = dump_as(DumpFormat::Tsv, true, b"", source, &file, &progress)
-        .and_then(|()| sync_all(&file).map_err(Error::Output));
+        .and_then(|_| sync_all(&file).map_err(Error::Output));
     if let Err(e) = written {
         // The next directory may be on the same disk, and need the room.
         let _ = fs::remove_file(&path);

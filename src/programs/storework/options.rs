@@ -45,6 +45,9 @@ pub struct Options {
     #[arg(short = '0', long)]
     pub null: bool,
 
+    #[command(flatten)]
+    pub text: cli::TextOptions,
+
     /// Read the names from FILE instead of stdin
     #[arg(short, long, value_name = "FILE")]
     pub arg_file: Option<PathBuf>,

@@ -136,9 +136,9 @@ fn read_list(worker: Arc<Worker>, options: &Options) -> Result<(), Error> {
             "the list is a directory; to work on its files, write: find DIR -type f | storework ...".into(),
         ));
     }
-    let (sender, names) = mpsc::sync_channel(BATCH);
+    let ((sender, names), text) = (mpsc::sync_channel(BATCH), options.text);
     let reader = spawn(move || {
-        cli::read_names(input, is_null, |name| {
+        text.read_names(input, is_null, |name| {
             if !name.is_empty() {
                 // This fails only while the process is ending.
                 let _ = sender.send(name);

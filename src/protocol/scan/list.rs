@@ -38,7 +38,7 @@ impl PageLimits {
     }
 }
 
-/// Returns the first keys that start with `prefix` and are not smaller than `cursor`.
+/// Returns the first keys of a scan.
 ///
 /// Blocks until all members have answered. `deadline` is called before each step of the scan, and returns the time
 /// by which that step must be done.
@@ -46,12 +46,10 @@ impl PageLimits {
 /// # Errors
 /// Fails for the same reasons as [`SortedScan::next_keys`].
 pub(crate) fn list(
-    network: &impl Network,
-    (prefix, cursor): (&[u8], &[u8]),
+    mut scan: SortedScan<'_, impl Network>,
     limits: PageLimits,
     deadline: impl Fn() -> Instant,
 ) -> Result<KeyPage, Error> {
-    let mut scan = SortedScan::new(network, (prefix, cursor), false);
     let (mut keys, mut bytes) = (Vec::new(), 0);
     // The scan reads one key beyond the page. That key is the cursor, and its absence marks the last page.
     while keys.len() <= limits.keys

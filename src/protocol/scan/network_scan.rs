@@ -134,8 +134,7 @@ impl<'a, N: Network> Members<'a, N> {
 /// A scan in progress.
 pub struct NetworkScan<'a, N> {
     members: Members<'a, N>,
-    /// The range of keys to read. The caller may narrow it between two chunks.
-    pub range: KeyRange,
+    range: KeyRange,
     with_values: bool,
     pub(crate) priority: Priority,
     /// The first stripe that has not been read yet.
@@ -170,11 +169,6 @@ impl<'a, N: Network> NetworkScan<'a, N> {
             priority: Priority::Low,
             next: 0,
         }
-    }
-
-    /// Returns the first stripe that has not been read yet.
-    pub fn next_stripe(&self) -> usize {
-        self.next
     }
 
     /// Reads the next stripes from all members, or returns None if all stripes have been read. The chunk has at

@@ -26,6 +26,8 @@ pub(crate) struct SortedScan<'a, N> {
     prefix: &'a [u8],
     with_values: bool,
     pub priority: Priority,
+    /// The snapshot to read, if any.
+    pub snapshot: Option<i64>,
     /// The smallest key that has not been covered yet, or `None` at the end.
     pub next: Option<Vec<u8>>,
 }
@@ -39,6 +41,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
             prefix,
             with_values,
             priority: Priority::Low,
+            snapshot: None,
             next: Some(first.to_vec()),
         }
     }
@@ -61,6 +64,7 @@ impl<'a, N: Network> SortedScan<'a, N> {
             accepts_links: self.with_values.then_some(true),
             prefix: Some(self.prefix.to_vec()),
             first: Some(first.clone()),
+            snapshot: self.snapshot,
             ..KeyRange::default()
         };
         let with_values = self.with_values;

@@ -1,15 +1,18 @@
-//! `Lister`: collects a page of keys, or their number, from all members, on behalf of a client.
+//! `Lister`: collects a page of keys or pairs, or the number of keys, from all members, on behalf of a client.
 
 use std::sync::Arc;
 
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::diststore::{KeyPage, RingKeys, TStoreSyncClient};
-use crate::protocol::databases::DATABASES;
+use crate::diststore::{KeyPage, KeyRange, PairPage, RingKeys, TStoreSyncClient};
+use crate::protocol::databases::{DATABASES, MARKER};
+use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, Placement};
 use crate::protocol::scan::list::{PageLimits, list};
 use crate::protocol::scan::network_scan::{Members, Network};
+use crate::protocol::scan::snapshot;
+use crate::protocol::scan::sorted_scan::SortedScan;
 use crate::protocol::types::{Client, call_deadline};
 use crate::store::cluster::peers::Peers;
 use crate::store::cluster::view::View;
@@ -20,7 +23,10 @@ use crate::sys::{Instant, Mutex};
 /// The maximum number of keys in a page that a node returns. It equals the longest list that a message may have.
 const MAX_PAGE_KEYS: usize = 65_536;
 
-/// The maximum size of the keys in a page that a node returns, in bytes.
+/// The same for a page with values, whose elements have more fields.
+const MAX_PAGE_PAIRS: usize = 16_384;
+
+/// The maximum size of the keys and values in a page that a node returns, in bytes.
 const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 
 /// Pages with up to this many keys are cheap, so a node builds any number of them at the same time. Larger pages
@@ -35,6 +41,8 @@ pub(crate) struct Lister {
     /// Held while a large page is collected from all members, so that this node builds one at a time. It guards
     /// no data, and no other kind of request takes it.
     listing: Mutex<()>,
+    /// Held in the same way while a snapshot is taken, because two attempts at once make each other fail.
+    taking_snapshot: Mutex<()>,
 }
 
 impl Lister {
@@ -44,6 +52,7 @@ impl Lister {
             peers: peers.clone(),
             guard: guard.clone(),
             listing: Mutex::default(),
+            taking_snapshot: Mutex::default(),
         }
     }
 
@@ -68,8 +77,12 @@ impl Lister {
         let deadline = call_deadline();
         let page_of = |max_keys| {
             let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
-            list(self, (prefix, cursor), limits, || deadline)
-                .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
+            list(
+                SortedScan::new(self, (prefix, cursor), false),
+                limits,
+                || deadline,
+            )
+            .map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
         };
         if max_keys <= SMALL_PAGE_KEYS {
             return page_of(max_keys);
@@ -88,6 +101,65 @@ impl Lister {
             return Err(RefusalKind::Unavailable.because(reason));
         };
         page_of(max_keys)
+    }
+
+    /// Answers `list_pairs`. `within_budget` reads the page, and may do so more than once.
+    pub fn list_pairs(
+        &self,
+        range: KeyRange,
+        has_all_databases: bool,
+        within_budget: impl FnOnce(
+            &dyn Fn() -> Result<KeyPage, StoreError>,
+        ) -> Result<KeyPage, StoreError>,
+    ) -> Result<PairPage, StoreError> {
+        self.guard.admit_call()?;
+        let deadline = call_deadline();
+        let id = range
+            .snapshot
+            .map_or_else(|| self.take_snapshot(deadline), Ok)?;
+        let (prefix, first) = (
+            range.prefix.unwrap_or_default(),
+            range.first.unwrap_or_default(),
+        );
+        let page = within_budget(&|| {
+            let mut scan = SortedScan::new(self, (&prefix, &first), true);
+            scan.snapshot = Some(id);
+            let limits = PageLimits::new(MAX_PAGE_PAIRS, MAX_PAGE_BYTES);
+            list(scan, limits, || deadline).map_err(snapshot_refusal)
+        });
+        // A caller that has not got its first page cannot go on with the snapshot.
+        if page.is_err() && range.snapshot.is_none() {
+            snapshot::release(self, id);
+        }
+        let KeyPage { keys, mut cursor } = page?;
+        // The snapshot must keep the content of a link until the caller has read it, so an empty page follows.
+        if cursor.is_none() && keys.iter().any(|pair| pair.bytes > MAX_VALUE as i64) {
+            cursor = keys.last().map(|last| [&last.key[..], b"\0"].concat());
+        }
+        let from = |prefix: &[u8], first| KeyRange {
+            prefix: Some(prefix.into()),
+            first,
+            snapshot: Some(id),
+            ..KeyRange::default()
+        };
+        let next = if cursor.is_some() {
+            Some(from(&prefix, cursor))
+        } else if has_all_databases && prefix.is_empty() {
+            Some(from(MARKER, None))
+        } else {
+            snapshot::release(self, id);
+            None
+        };
+        Ok(PairPage::new(keys, next, self.view.node.has_legacy()))
+    }
+
+    fn take_snapshot(&self, deadline: Instant) -> Result<i64, StoreError> {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        let Some(_turn) = self.taking_snapshot.try_lock_for(time_left) else {
+            let reason = "this node is busy with other snapshots; try again";
+            return Err(RefusalKind::Unavailable.because(reason));
+        };
+        snapshot::take(self, deadline).map_err(snapshot_refusal)
     }
 
     /// Returns up to `max_keys` keys of `prefix` in ring order, from `first` on.
@@ -152,6 +224,16 @@ impl Lister {
         });
         answers.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
     }
+}
+
+/// Tells the caller whether to repeat its call, or to start again with a new snapshot.
+fn snapshot_refusal(error: Error) -> StoreError {
+    let kind = if snapshot::is_exception(&error) {
+        RefusalKind::Aborted
+    } else {
+        RefusalKind::Unavailable
+    };
+    kind.because(error.to_string())
 }
 
 impl Network for Lister {

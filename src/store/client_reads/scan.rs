@@ -31,7 +31,7 @@ use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::{Reason, Routing};
 use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::storage::Storage;
-use crate::store::table::{Listed, Page, Row, Span};
+use crate::store::table::{Listed, Page, Row, SortedPage, Span};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
 
@@ -183,7 +183,10 @@ impl Scanner {
         let select = |row: &Row<'_>| size_if_primary(&routing, row, with_values);
         let table = &self.storage.table;
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
-        self.make_visible(&mut page.entries, &mut page.pending)?;
+        match range.snapshot {
+            Some(id) => self.turn_back_sorted(&mut page, id, span_of(range), max_keys)?,
+            None => self.make_visible(&mut page.entries, &mut page.pending)?,
+        }
         self.check_page(placement_id, &page.pending)?;
         let listed = self.listed(page.entries, range, with_values, MAX_VALUE)?;
         Ok(SortedKeys::new(listed, page.next, is_busy))
@@ -291,28 +294,72 @@ impl Scanner {
                 true
             })?;
         page.entries
-            .retain(|(key, _)| !kept.contains_key(key) && is_within(&page.next, Key::new(key)));
-        page.pending.retain(|(key, _)| !kept.contains_key(key));
-        // An intent that no kept entry precedes belongs to an aborted round.
-        self.resolve_intents(&mut page.entries)?;
-        page.entries
-            .extend(kept.into_iter().filter(|(_, entry)| entry.value.is_some()));
-        let now = self.view.node.time();
-        page.entries.retain(|(_, entry)| !entry.has_expired(now));
+            .retain(|(key, _)| is_within(&page.next, Key::new(key)));
+        self.restore(kept, &mut page.entries, &mut page.pending)?;
         page.entries
             .sort_by_cached_key(|(key, _)| (Key::new(key).point, key.clone()));
-        // A page of kept entries can be as large again as a page of the table.
-        let sizes = page
-            .entries
-            .iter()
-            .map(|(key, entry)| key.len() + entry.value_len + OVERHEAD);
-        let count = fitting(sizes, PAGE);
+        let count = fitting_into_page(&page.entries);
         if count < page.entries.len() {
             page.entries.truncate(count);
             let last = &page.entries[count - 1].0;
             let (stripe, after) = (stripe_of(Key::new(last)), Some(last.clone()));
             page.next = Some(Cursor { stripe, after });
         }
+        Ok(())
+    }
+
+    /// Works like [`turn_back`](Scanner::turn_back) for a page of `span` in byte order, with up to `max_keys` keys.
+    fn turn_back_sorted(
+        &self,
+        page: &mut SortedPage,
+        snapshot: i64,
+        span: Span<'_>,
+        max_keys: usize,
+    ) -> Result<(), String> {
+        let is_within =
+            |next: &Option<Vec<u8>>, key: &[u8]| next.as_deref().is_none_or(|next| key < next);
+        let (mut kept, mut bytes) = (BTreeMap::new(), 0);
+        let first = span.first.max(span.prefix);
+        self.storage
+            .snapshots
+            .visit_sorted(snapshot, first, |key, entry| {
+                if !span.contains(key) || !is_within(&page.next, key) {
+                    return false;
+                }
+                if is_listed(key, span.prefix) {
+                    if bytes >= PAGE {
+                        page.next = Some(key.to_vec());
+                        return false;
+                    }
+                    kept.insert(key.to_vec(), Listed::from(entry.clone()));
+                    bytes += key.len() + entry.size() + OVERHEAD;
+                }
+                true
+            })?;
+        page.entries.retain(|(key, _)| is_within(&page.next, key));
+        self.restore(kept, &mut page.entries, &mut page.pending)?;
+        page.entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let count = fitting_into_page(&page.entries).min(max_keys);
+        if let Some((key, _)) = page.entries.drain(count..).next() {
+            page.next = Some(key);
+        }
+        Ok(())
+    }
+
+    /// Replaces the `entries` of a page by those that a snapshot has `kept` for its keys, in no particular order.
+    fn restore(
+        &self,
+        kept: BTreeMap<Vec<u8>, Listed>,
+        entries: &mut Vec<(Vec<u8>, Listed)>,
+        pending: &mut Vec<(Vec<u8>, i64)>,
+    ) -> Result<(), String> {
+        entries.retain(|(key, _)| !kept.contains_key(key));
+        pending.retain(|(key, _)| !kept.contains_key(key));
+        // An intent that no kept entry precedes belongs to an aborted round.
+        self.resolve_intents(entries)?;
+        entries.extend(kept.into_iter().filter(|(_, entry)| entry.value.is_some()));
+        let now = self.view.node.time();
+        entries.retain(|(_, entry)| !entry.has_expired(now));
         Ok(())
     }
 
@@ -449,6 +496,14 @@ impl Scanner {
 /// Returns true if a scan of `prefix` covers the key. A scan without a prefix is how dumps read all databases.
 fn is_scanned(key: &[u8], prefix: &[u8]) -> bool {
     prefix.is_empty() || is_listed(key, prefix)
+}
+
+/// Returns how many of the entries fit into a page. The kept entries can be as large again as a page of the table.
+fn fitting_into_page(entries: &[(Vec<u8>, Listed)]) -> usize {
+    let sizes = entries
+        .iter()
+        .map(|(key, entry)| key.len() + entry.value_len + OVERHEAD);
+    fitting(sizes, PAGE)
 }
 
 fn span_of(range: &KeyRange) -> Span<'_> {

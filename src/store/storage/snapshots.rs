@@ -9,7 +9,7 @@
 //! The client makes the second calls only when all first calls have returned. So there was an instant at which all
 //! members were holding, and no transaction was halfway. A hold that has expired cannot be followed by the second call.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
@@ -35,11 +35,11 @@ const MAX_IDLE: Duration = Duration::from_mins(5);
 const MAX_SNAPSHOTS: usize = 4;
 const MAX_IDLE_WHEN_FULL: Duration = Duration::from_secs(10);
 
-/// The memory that a kept entry takes in addition to its key and value.
-const OVERHEAD: usize = 128;
+/// The memory that a kept entry takes in addition to its value and two copies of its key.
+const OVERHEAD: usize = 192;
 
-/// A key's place in a scan.
-type Place = (u32, KeyBytes);
+/// Entries by the points of their keys, and then by the keys, which is the order of a scan.
+type Kept = BTreeMap<(u32, KeyBytes), Entry>;
 
 struct Hold {
     id: i64,
@@ -49,7 +49,9 @@ struct Hold {
 
 struct Snapshot {
     /// The entries that have been replaced, or None once they have outgrown `room`.
-    kept: Option<BTreeMap<Place, Entry>>,
+    kept: Option<Kept>,
+    /// The keys of `kept`, for scans in byte order.
+    keys: BTreeSet<KeyBytes>,
     /// The kept values that are large. Each takes only the memory that it no longer shares with its later versions.
     large: Vec<Value>,
     room: usize,
@@ -58,7 +60,7 @@ struct Snapshot {
 
 impl Snapshot {
     fn give_up(&mut self) {
-        (self.kept, self.large) = (None, Vec::new());
+        (self.kept, self.keys, self.large) = Default::default();
     }
 }
 
@@ -74,6 +76,19 @@ impl State {
         self.hold
             .as_ref()
             .is_some_and(|hold| Instant::now() < hold.until)
+    }
+
+    /// Returns the kept entries of a snapshot, and their keys. An error says why it cannot be read any more.
+    fn read(&mut self, id: i64) -> Result<(&Kept, &BTreeSet<KeyBytes>), &'static str> {
+        let snapshot = self.snapshots.get_mut(&id).ok_or(
+            "the snapshot is lost, because the members have changed, or because it was idle and has expired or made \
+             room for another",
+        )?;
+        snapshot.read_at = Instant::now();
+        let kept = snapshot.kept.as_ref().ok_or(
+            "the snapshot is lost, because more has been overwritten than this node has memory for",
+        )?;
+        Ok((kept, &snapshot.keys))
     }
 }
 
@@ -122,6 +137,7 @@ impl Snapshots {
         hold.until = now;
         let snapshot = Snapshot {
             kept: Some(BTreeMap::new()),
+            keys: BTreeSet::new(),
             large: Vec::new(),
             room,
             read_at: now,
@@ -194,7 +210,7 @@ impl Snapshots {
             None => before.cloned(),
         };
         let before = before.unwrap_or_default();
-        let size = key.bytes.len() + before.value_len() + OVERHEAD;
+        let size = 2 * key.bytes.len() + before.value_len() + OVERHEAD;
         let place = (key.point, KeyBytes::from(key.bytes));
         for snapshot in self.state.lock().snapshots.values_mut() {
             let Some(kept) = snapshot
@@ -205,6 +221,7 @@ impl Snapshots {
                 continue;
             };
             kept.insert(place.clone(), before.clone());
+            snapshot.keys.insert(place.1.clone());
             if before.attachment().is_some() {
                 snapshot.large.extend(before.value.clone());
             }
@@ -224,15 +241,7 @@ impl Snapshots {
         mut visit: impl FnMut(Key<'_>, &Entry) -> bool,
     ) -> Result<(), &'static str> {
         let mut state = self.state.lock();
-        let snapshot = state.snapshots.get_mut(&id).ok_or(
-            "the snapshot is lost, because the members have changed, or because it was idle and has expired or made \
-             room for another",
-        )?;
-        snapshot.read_at = Instant::now();
-        let kept = snapshot.kept.as_ref();
-        let kept = kept.ok_or(
-            "the snapshot is lost, because more has been overwritten than this node has memory for",
-        )?;
+        let (kept, _) = state.read(id)?;
         let first = match cursor.place() {
             (_, Some(after)) => Bound::Excluded((after.point, after.bytes.into())),
             (stripe, None) => Bound::Included((*points_of(stripe).start(), KeyBytes::new())),
@@ -245,6 +254,23 @@ impl Snapshots {
                 },
                 entry,
             ) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Works like [`visit`](Snapshots::visit), but in byte order, from the key `first` on.
+    pub fn visit_sorted(
+        &self,
+        id: i64,
+        first: &[u8],
+        mut visit: impl FnMut(&[u8], &Entry) -> bool,
+    ) -> Result<(), &'static str> {
+        let mut state = self.state.lock();
+        let (kept, keys) = state.read(id)?;
+        for key in keys.range(KeyBytes::from(first)..) {
+            if !visit(key, &kept[&(Key::new(key).point, key.clone())]) {
                 break;
             }
         }

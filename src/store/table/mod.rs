@@ -55,7 +55,7 @@ pub use self::digests::{BUCKETS, Digests, bucket_at};
 pub(crate) use self::pages::Listed;
 pub use self::pages::Page;
 pub(crate) use self::row::{Row, Usage};
-pub(crate) use self::sorted::Span;
+pub(crate) use self::sorted::{SortedPage, Span};
 pub(crate) use self::sweep::Deletion;
 pub(crate) use self::writer::TableWriter;
 pub use crate::protocol::stripes::{Cursor, STRIPES, stripe_at, stripe_of};

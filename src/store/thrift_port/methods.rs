@@ -304,6 +304,22 @@ impl StoreSyncHandler for StoreHandler {
         )?)
     }
 
+    fn handle_list_pairs(
+        &self,
+        range: wire::KeyRange,
+        has_all_databases: bool,
+    ) -> thrift::Result<wire::PairPage> {
+        match range.prefix.as_deref().unwrap_or_default() {
+            [] if has_all_databases => caller::check("a scan of all databases", TO_READ_ALL)?,
+            prefix => check_prefix(prefix)?,
+        }
+        let size =
+            |page: &wire::KeyPage| tariffs::of_page(&page.keys) + tariffs::of_values(&page.keys);
+        Ok(self.lister.list_pairs(range, has_all_databases, |read| {
+            self.tariff().read_within(read, size)
+        })?)
+    }
+
     fn handle_wait_for_change(
         &self,
         key: Vec<u8>,

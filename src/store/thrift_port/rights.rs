@@ -15,7 +15,7 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
         "get put write fetch unset write_if unset_if increment touch write_keeping_ttl write_many update_many \
          fetch_many list_keys wait_for_change wait_for_prefix wait_for_lock scan scan_sorted write_as_primary \
          update_as_primary held_copy fetch_atomically write_atomically take_snapshot fetch_link read_piece \
-         write_piece write_link",
+         write_piece write_link list_pairs",
     ),
     (Right::User, "topology stats"),
     (Right::Admin, "forget_directories"),

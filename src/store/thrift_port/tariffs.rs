@@ -29,10 +29,10 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
         "put" => (tariff.max_wait, tariff.can_refuse) = (PUT_WAIT, false),
         "get" | "held_copy" => tariff.can_refuse = false,
         "write" | "write_if" | "write_keeping_ttl" | "write_many" | "update_many" | "unset"
-        | "unset_if" | "increment" | "touch" | "fetch" | "fetch_many" | "list_keys" | "scan"
-        | "scan_sorted" | "wait_for_change" | "wait_for_prefix" | "wait_for_lock"
-        | "fetch_atomically" | "write_atomically" | "fetch_link" | "write_piece" | "write_link" => {
-        }
+        | "unset_if" | "increment" | "touch" | "fetch" | "fetch_many" | "list_keys"
+        | "list_pairs" | "scan" | "scan_sorted" | "wait_for_change" | "wait_for_prefix"
+        | "wait_for_lock" | "fetch_atomically" | "write_atomically" | "fetch_link"
+        | "write_piece" | "write_link" => {}
         _ => return None,
     }
     Some(tariff)

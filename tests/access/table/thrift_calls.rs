@@ -137,6 +137,15 @@ impl<'a> Calls<'a> {
             "write_atomically that compares another key" => commit(node, "c:none".into(), vec![write(key)])?,
             "write_atomically with another key" => commit(node, key.clone(), vec![write(key), write("c:k".into())])?,
             "take_snapshot" => done(node.take_snapshot(placement, 1, SnapshotStep::DROP))?,
+            "trust_list" => node.trust_list()?.networks.is_none_or(|networks| networks.is_empty()),
+            "list_pairs" => {
+                let range = KeyRange { prefix: Some(prefix), ..KeyRange::default() };
+                node.list_pairs(range, true)?.pairs[0].key == key
+            }
+            "list_pairs of all databases" => {
+                let first = node.list_pairs(KeyRange::default(), true)?;
+                node.list_pairs(first.next_range.unwrap(), true)?.next_range.is_none()
+            }
             "list_keys" => node.list_keys(prefix, vec![], 1)?.keys[0].key == key,
             "list_keys of all keys" => node.list_keys(vec![], prefix, 1)?.keys[0].key == key,
             "list_keys in database 1" => node.list_keys(database("1/"), vec![], 1)?.keys.is_empty(),
@@ -277,7 +286,7 @@ impl<'a> Calls<'a> {
     fn gossip(&self, members: Vec<Member>) -> Gossip {
         let (sender, network) = (self.peer.location.clone(), self.network.clone());
         Gossip::new(
-            sender, network, 0, members, false, None, None, None, None, PROTOCOL,
+            sender, network, 0, members, false, None, None, None, None, PROTOCOL, None,
         )
     }
 

@@ -16,15 +16,15 @@ use crate::site::Site;
 #[rustfmt::skip]
 const THRIFT: Table = &[
     (ANYONE, "ping, service_type, service_types"),
-    (ANY_USER, "get_all, get_node, members, events, network_time, topology, stats, ping_req"),
+    (ANY_USER, "get_all, get_node, members, events, network_time, topology, stats, ping_req, trust_list"),
     (READERS, "get, fetch, fetch_many, list_keys, scan, scan_sorted, wait_for_change, wait_for_prefix, held_copy"),
     (WRITERS, "put, write, unset, write_if, unset_if, increment, touch, write_keeping_ttl, write_many, update_many"),
     (WRITERS, "write_as_primary, update_as_primary, wait_for_lock"),
-    (READERS, "fetch_atomically, fetch_link, read_piece, scan of one node"),
+    (READERS, "fetch_atomically, fetch_link, read_piece, scan of one node, list_pairs"),
     (WRITERS, "write_atomically, write_piece, write_link"),
     ("owner backup", "fetch_atomically with another key"),
     ("owner", "write_atomically that compares another key, write_atomically with another key"),
-    ("backup", "take_snapshot"),
+    ("backup", "take_snapshot, list_pairs of all databases"),
     ("owner backup", "list_keys of all keys, scan_sorted of all keys, fetch_many with another key"),
     ("owner", "write_many with another key"),
     ("backup", "scan of all keys, scan of all keys of one node, list_keys of the databases 1 and 10 to 15"),

@@ -21,8 +21,7 @@ fn load(ring: &RingClient, lines: &str) {
 
 /// The sorted lines of a dump.
 fn dump(ring: &RingClient) -> String {
-    let mut bytes = Vec::new();
-    bulk::dump(ring, &mut bytes).unwrap();
+    let bytes = bulk::dump(ring, b"").unwrap();
     let mut lines: Vec<_> = str::from_utf8(&bytes)
         .unwrap()
         .split_inclusive('\n')
@@ -121,7 +120,7 @@ fn a_load_names_a_line_that_was_cut_off_or_refused() {
     simulate(1, || {
         Cluster::of(1, "--max-value 5");
         let ring = RingClient::connect(&location(1)).unwrap();
-        load(&ring, "10\tval");
+        load(&ring, "11\tvalue\n10\tval");
         assert!(has_logged(
             kernel::host(),
             "(key 10) does not end with a newline"
@@ -129,7 +128,7 @@ fn a_load_names_a_line_that_was_cut_off_or_refused() {
         let input = lines("value") + "70\ttoo long\n";
         let stopped = bulk::load(&ring, input.as_bytes());
         assert_eq!(stopped.unwrap_err().line, 61);
-        load(&ring, "10\told\texpires=18");
+        load(&ring, "11\tvalue\n10\told\texpires=18");
         assert_eq!(dump(&ring), lines("value"));
     });
 }

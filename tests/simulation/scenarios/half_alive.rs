@@ -362,6 +362,7 @@ fn an_unreachable_location_node_loses_its_share_of_the_ring() {
         let start = |host: &Host| {
             let (bound, mut options) = (Arc::new(OnceLock::new()), BindOptions::at(9900..=9900));
             options.bind = Some(address_of(*host));
+            options.trust = vec!["203.0.113.0/24".parse().unwrap()];
             let slot = bound.clone();
             kernel::start(*host, move || {
                 let node = slot.get_or_init(|| Node::bind(&options, "locator.Locator").unwrap());

@@ -412,9 +412,7 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
         let dump_during = |change: &str| {
             let dumps = together(2, |number| {
                 if number == 0 {
-                    let mut lines = Vec::new();
-                    let result = bulk::dump_snapshot(&ring, &mut lines);
-                    return Some(result.map(|_| lines.escape_ascii().to_string()));
+                    return Some(bulk::dump(&ring, b"").unwrap().escape_ascii().to_string());
                 }
                 sleep(ms(300));
                 assert!(!call(1, change).starts_with('-'));
@@ -427,12 +425,13 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
             &[1],
             Link::DelaysCalls("scan", ms(1_200)),
         );
-        let lines = dump_during("RPUSH list later").unwrap();
+        let lines = dump_during("RPUSH list later");
         assert!(lines.contains("03999") && !lines.contains("later"));
         // The node keeps the dumped version for a while.
         sleep(ms(15_000));
-        let error = dump_during("LTRIM list 0 9").map(drop).unwrap_err();
-        assert!(error.to_string().contains("overwritten"), "{error}");
+        assert!(!dump_during("LTRIM list 0 9").contains("03999"));
+        let restart = "more has been overwritten";
+        assert!(crate::story::has_logged(kernel::host(), restart));
     });
 }
 
@@ -473,11 +472,8 @@ fn a_load_replaces_a_large_value_although_its_primary_dies_between_the_pieces() 
         let [primary, .., outsider] = owners::<4>("list");
         fill_list(primary, "list", 30);
         let all = call(primary, "LRANGE list 0 -1");
-        let (ring, mut lines) = (
-            RingClient::connect(&location(outsider)).unwrap(),
-            Vec::new(),
-        );
-        bulk::dump(&ring, &mut lines).unwrap();
+        let ring = RingClient::connect(&location(outsider)).unwrap();
+        let lines = bulk::dump(&ring, b"").unwrap();
         assert_eq!(call(primary, "LTRIM list 0 9"), "+OK");
         together(2, |number| {
             if number == 0 {

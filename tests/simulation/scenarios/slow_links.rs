@@ -35,8 +35,8 @@ fn a_reply_may_take_longer_than_every_timeout_while_it_keeps_arriving() {
         slow_down(30_000);
         assert!(ring.get(b"large").unwrap() == Some(value.clone()));
         assert!(client(1).get(b"large").unwrap() == Some(value));
-        let (start, mut lines) = (now(), Vec::new());
-        bulk::dump(&ring, &mut lines).unwrap();
+        let start = now();
+        let lines = bulk::dump(&ring, b"").unwrap();
         assert_eq!(lines.len(), "large\t\n".len() + MEGABYTE);
         assert!(now() - start < ms(40_000), "the value was sent twice");
     });

@@ -1,4 +1,4 @@
-//! Tests the consistent copy that `storedump --snapshot` takes while clients write.
+//! Tests the consistent copy that `storedump` takes while clients write.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,6 +14,7 @@ use crate::cluster::{self, Cluster, client, location};
 use crate::kernel::{self, Host, Link, below, ms, sleep};
 use crate::long::amount;
 use crate::run::{simulate, simulate_seeds};
+use crate::scene::next_call;
 use crate::workload::transact;
 
 #[test]
@@ -38,9 +39,7 @@ fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
             let store = RingClient::connect(&location(1)).unwrap();
             for _ in 0..3 {
                 sleep(ms(200));
-                let mut dump = Vec::new();
-                bulk::dump_snapshot(&store, &mut dump).unwrap();
-                let dump = String::from_utf8(dump).unwrap();
+                let dump = String::from_utf8(bulk::dump(&store, b"").unwrap()).unwrap();
                 assert!(
                     !dump.contains("@db") && !dump.contains("\\x99"),
                     "a dump shows the machinery"
@@ -53,42 +52,95 @@ fn a_snapshot_holds_all_or_nothing_of_each_transaction() {
     });
 }
 
+/// Sets `count` keys with the prefix `key` at one instant.
+fn set_all(count: usize, value: &str) {
+    let pairs = (0..count).map(|number| format!(" key{number} {value}"));
+    assert_eq!(call(1, &format!("MSET{}", String::from_iter(pairs))), "+OK");
+}
+
+/// Returns the values in a dump.
+fn values(store: &RingClient, prefix: &str) -> Vec<String> {
+    let dump = String::from_utf8(bulk::dump(store, prefix.as_bytes()).unwrap()).unwrap();
+    let pairs = dump.lines().map(|line| line.split_once('\t').unwrap());
+    pairs.map(|(_, value)| value.to_owned()).collect()
+}
+
 #[test]
-fn a_snapshot_is_lost_when_a_node_joins_although_it_leaves_again() {
-    simulate(2, || {
+fn a_dump_starts_again_when_a_node_joins_although_it_leaves_again() {
+    simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, "");
         let store = RingClient::connect(&location(1)).unwrap();
-        let keys = Vec::from_iter((0..60).map(|number| format!("key{number}")));
-        let set_all = |value: &str| {
-            call(
-                1,
-                &format!("MSET {} {value}", keys.join(&format!(" {value} "))),
-            )
-        };
-        assert_eq!(set_all("old"), "+OK");
+        set_all(60, "old");
         // The scans arrive when the cluster has its first members again.
+        let prefix = ["", "key"][seed as usize % 2];
         cluster.spoil(
             &[kernel::host()],
             &[1, 2, 3],
             Link::DelaysCalls("scan", ms(4_000)),
         );
+        cluster.spoil(
+            &[1, 2, 3],
+            &[1, 2, 3],
+            Link::DelaysCalls("scan_sorted", ms(4_000)),
+        );
         let cluster = Mutex::new(cluster);
         together(2, |number| {
             if number == 0 {
-                let mut dump = Vec::new();
-                let result = bulk::dump_snapshot(&store, &mut dump);
-                return assert!(
-                    result.is_err() || !String::from_utf8(dump).unwrap().contains("new")
-                );
+                return assert_eq!(values(&store, prefix), ["new"; 60]);
             }
             sleep(ms(200));
             let mut cluster = cluster.lock().unwrap();
             cluster.start(4);
             cluster.settle();
-            assert_eq!(set_all("new"), "+OK");
+            set_all(60, "new");
             cluster.leave(4);
             cluster.settle();
             cluster.heal();
+        });
+    });
+}
+
+#[test]
+fn a_dump_of_a_prefix_shows_no_change_that_is_made_between_its_pages() {
+    simulate(2, || {
+        let cluster = cluster_of(3, "");
+        let (store, old) = (
+            RingClient::connect(&location(1)).unwrap(),
+            "o".repeat(100_000),
+        );
+        for number in 0..60 {
+            store
+                .put(format!("key{number}").as_bytes(), old.as_bytes())
+                .unwrap();
+        }
+        cluster.spoil(
+            &[1, 2, 3],
+            &[1, 2, 3],
+            Link::DelaysCalls("scan_sorted", ms(300)),
+        );
+        together(2, |number| {
+            if number == 0 {
+                return assert!(values(&store, "key") == vec![old.clone(); 60]);
+            }
+            next_call("scan_sorted");
+            set_all(80, "new");
+            assert_eq!(call(1, "DEL key0 key31 key9"), ":3");
+        });
+        assert_eq!(values(&store, "key"), ["new"; 77]);
+    });
+}
+
+#[test]
+fn many_dumps_at_once_take_turns() {
+    simulate(2, || {
+        let _cluster = cluster_of(3, "");
+        set_all(10, "value");
+        together(12, |number| {
+            let store = RingClient::connect(&location(1 + number as Host % 3)).unwrap();
+            assert_eq!(
+                values(&store, ["key", "key", ""][number % 3]),
+                ["value"; 10]
+            );
         });
     });
 }
@@ -100,8 +152,7 @@ fn a_snapshot_does_not_wait_for_the_intents_of_a_host_that_has_died() {
         let _stream = begin_locking(&cluster, &one, &other, ms(25));
         cluster.cut_power(1);
         sleep(ms(25_000));
-        let (store, mut dump) = (RingClient::connect(&location(2)).unwrap(), Vec::new());
-        bulk::dump_snapshot(&store, &mut dump).unwrap();
+        let dump = bulk::dump(&RingClient::connect(&location(2)).unwrap(), b"").unwrap();
         assert_eq!(String::from_utf8(dump).unwrap().matches("\told").count(), 2);
     });
 }

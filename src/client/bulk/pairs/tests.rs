@@ -8,6 +8,7 @@ use proptest::sample::select;
 use super::*;
 use crate::client::bulk::dump::{DumpFormat, Encoder};
 use crate::client::bulk::format::Expiry;
+use crate::client::bulk::tsv;
 use crate::hashing::hash_ring::point;
 
 /// Returns the pairs of a file, or its first error.
@@ -36,13 +37,13 @@ fn every_form_of_a_table_has_the_same_pairs_in_any_encoding_with_any_line_ends()
         "\na\t1\n  \nb\tx y\n\nc\té\n\n\n",
         "a\t1\t\nb\tx y\t\nc\té\t",
         "a\t1\nb\tx y\nc\té\n\t\n\t\n",
-        "\"a\"\t\"1\"\n\"b\"\t\"x y\"\n\"c\"\t\"é\"\n",
+        "\"a\",\"1\"\n\"b\",\"x y\" \n\"c\",\"é\"\n",
         "# Exported\n#\n# by me, today\na\t1\nb\tx y\nc\té\n",
         "Report\t\n\t\nKey\tValue\na\t1\nb\tx y\nc\té\n",
         "a,1\nb,x y\nc,é\n",
         "sep=;\na;1\nb;x y\nc;é\n;\n",
-        "user_id|Name\na|1\nb|x y\nc|é\n",
-        "key, value\na, 1\nb, \"x y\" \nc, é\n",
+        "value|key\n1|a\nx y|b\né|c\n",
+        "a|1\nb|x y\nc|é\n",
         "Report\n\nVALUE ;note;KEY ;\n1;1,5;a;\nx y;\"2,\n5\";b;\né;3,5;c;\n",
         "{\"key\":\"a\",\"value\":1}\n\n{\"value\":\"x y\",\"key\":\"b\"}\n{\"key\":\"c\",\"hex\":\"c3a9\"}",
     ] {
@@ -53,7 +54,8 @@ fn every_form_of_a_table_has_the_same_pairs_in_any_encoding_with_any_line_ends()
             &table.replace('\n', "\r"),
             &table.replacen('\n', "\r\n", 1),
         ] {
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
+            let marked = format!("\u{feff}{}", text.trim_prefix('\u{feff}'));
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
             for file in [
                 Vec::from(text),
                 utf16(u16::to_le_bytes),
@@ -78,11 +80,9 @@ fn quotes_and_backslashes_mean_what_the_file_shows() {
         ),
         ("key,value\na,x\ty\n", "a=x\ty"),
         ("key,value\na, C:\\temp \n", "a= C:\\temp "),
-        ("a\t\"x\ty\"\nb\t\"1\n2\"\n", "a=x\ty b=1\n2"),
-        ("a\t\"x, y\"\r\n", "a=x, y"),
-        ("b\t\"x, y\"\na\t1\\n2\n\t\n", "b=\"x, y\" a=1\n2 ="),
         ("a\tC:\\Users\\tom\n", "a=C:\\Users\\tom"),
-        ("a\tC:\\\\temp\\n\r\n", "a=C:\\temp\n"),
+        ("a\t\"x, y\"\n", "a=\"x, y\""),
+        ("a\tC:\\\\temp\\n\n", "a=C:\\temp\n"),
         ("key\tvalue\n", "key=value"),
         ("{\"key\":1}\t2\n", "{\"key\":1}=2"),
         (
@@ -107,7 +107,17 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
             b"a\tC:\\temp\r\n",
             "line 1: a backslash is ambiguous here: use --format tsv",
         ),
-        (b"a\tC:\\temp\nb\tC:\\Users\n", "--format plain-tsv"),
+        (b"a\tD:\\reports\\new\n", "--format plain-tsv"),
+        (b"a\tC:\\x64\n", "--format plain-tsv"),
+        (b"a\t\\\\nas\\temp\n", "--format plain-tsv"),
+        (b"CORP\\tom\tsales\n", "--format plain-tsv"),
+        (b"a\tC:\\Users\nb\tC:\\temp\n", "line 2: a backslash"),
+        (b"name,title\ncolour,red\n", "line 1 may be a header"),
+        (b"name\tcity\nAda\tRome\n", "line 1 may be a header"),
+        (b"a, 1\nb, 2\n", "use --trim"),
+        (b"a\t1", "may be the beginning of a truncated dump"),
+        (b"a\tcaf\xe9\n", "--encoding"),
+        (b"a\0\t\0b\0\n\0", "--encoding for UTF-16"),
         (late.as_bytes(), "line 201: a backslash"),
         (b"a\t\"x\"\r\n", "--format csv"),
         (
@@ -155,7 +165,7 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
             "line 2: this is not valid UTF-16LE",
         ),
         (&zipped[..zipped.len() - 1], "the gzip file is truncated"),
-        (b"PK\x03\x04\t1\n", "workbook"),
+        (b"PK\x03\x04\x14\0", "workbook"),
         (b"```\na\t1\n```\n", "code fence"),
         (b"[{\"key\":1,\"value\":2}]", "jq -c '.[]'"),
         (b"{\"key\":1,\"value\":null}\n", "\"value\" is null"),
@@ -170,40 +180,18 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
 }
 
 #[test]
-fn a_doubtful_file_in_the_format_of_a_dump_is_read_as_one_with_a_warning() {
-    for (file, option) in [
-        (&b"name\tcity\nAda\tRome\n"[..], "--header"),
-        (b"Obst\tPreis\na\t1\nb\t2\nc\t3\n", "--header"),
-        (b"Obst\tPreis\na\t1\nb\t2\n", "--header"),
-        (b"Values\t\na\t1\n", "--skip-lines 1"),
-        (b"a\t\"5\"\" nail\"\n", "--format csv"),
-        (b"a\tcaf\xe9\n", "--encoding"),
-    ] {
-        let pairs = Pairs::open(file, &ReadOptions::default(), 100).unwrap();
-        assert!(
-            pairs.is_like_dump() && pairs.warnings.concat().contains(option),
-            "{option}"
-        );
-    }
-}
-
-#[test]
-fn a_first_row_that_may_be_data_is_stored_with_any_line_endings() {
+fn a_first_row_that_is_like_the_others_is_stored_with_any_line_endings() {
     for (table, pairs) in [
         ("name\tAda\ncity\tRome\n", "name=Ada city=Rome"),
         ("motd\thi\nu:1\tAda\nu:2\tBob\n", "motd=hi u:1=Ada u:2=Bob"),
-        ("Obst\tPreis\na\t1\nb\t2\n", "Obst=Preis a=1 b=2"),
         ("Empty\t\na\t1\n", "Empty= a=1"),
     ] {
-        assert_eq!(shown(table.as_bytes()), pairs);
         for file in [
+            table.into(),
             table.replace('\n', "\r\n"),
-            table.replace('\n', "\r"),
             format!("\u{feff}{table}"),
         ] {
             assert_eq!(shown(file.as_bytes()), pairs, "{file:?}");
-            let opened = Pairs::open(file.as_bytes(), &ReadOptions::default(), 100).unwrap();
-            assert!(opened.warnings.concat().contains("--no-header"), "{file:?}");
         }
     }
 }
@@ -238,6 +226,17 @@ fn attributes_take_effect_in_any_format_order_and_case() {
             date,
         ),
         ("key,ttl\na,b\n", "a", None),
+        ("key,value,expires_at\na,b,NULL\n", "a", None),
+        (
+            "key,value,expires_at\na,b,2100-01-01T00:00:00Z\n",
+            "a",
+            date,
+        ),
+        (
+            "key,value,expires_at\na,b,2100-01-01 02:00:00+02\n",
+            "a",
+            date,
+        ),
         (
             r#"{"key":"a","value":"b","ttl":60,"db":3}"#,
             in_db_3,
@@ -276,15 +275,19 @@ fn files_with(name: &str, rows: &[(&str, &str)]) -> [String; 3] {
 fn field_warning(file: &str) -> String {
     let mut pairs = Pairs::open(file.as_bytes(), &ReadOptions::default(), 100).unwrap();
     while pairs.next().unwrap().is_some() {}
-    pairs.field_warning().unwrap_or_default()
+    pairs.field_warnings().concat()
 }
 
 #[test]
-fn a_row_with_a_doubtful_field_is_kept_as_it_is_with_a_warning() {
+fn a_row_with_a_doubtful_field_is_refused_unless_the_columns_are_chosen() {
+    let chosen = ReadOptions {
+        columns: vec!["key".into(), "value".into()],
+        ..ReadOptions::default()
+    };
     for (name, fields) in [
-        ("expires_at", "4102444800 0 -1 2099-01-01 NULL 1.8E+12"),
+        ("expires_at", "4102444800 0 -1 2099-01-01 1.8E+12"),
         ("expiresAt", "1600000000000 1600000000000000"),
-        ("ttl", "0 -2 1h NULL 1800000000"),
+        ("ttl", "0 -2 1h 1800000000"),
         ("db", "16 -1 sales 99999999999999999999"),
         ("encoding", "base64 utf-8 hex"),
     ] {
@@ -292,34 +295,17 @@ fn a_row_with_a_doubtful_field_is_kept_as_it_is_with_a_warning() {
             .split(' ')
             .flat_map(|field| files_with(name, &[("k", field)]))
         {
+            let error = read(file.as_bytes(), &ReadOptions::default()).expect_err(&file);
+            assert!(
+                error.contains("but must be") && error.contains("--columns"),
+                "{error}"
+            );
             let kept = Pair {
                 key: "k".into(),
                 value: "62".into(),
                 expiry: None,
             };
-            assert_eq!(
-                read(file.as_bytes(), &ReadOptions::default()),
-                Ok(vec![kept]),
-                "{file}"
-            );
-            let warning = field_warning(&file);
-            assert!(
-                warning.starts_with("ignored") && warning.contains("--columns"),
-                "{file}: {warning}"
-            );
-        }
-    }
-}
-
-#[test]
-fn a_column_that_fits_some_rows_only_by_chance_changes_no_key() {
-    for (name, rows) in [
-        ("db", [("99", "15"), ("100", "16")]),
-        ("encoding", [("99", "hex"), ("100", "hex")]),
-    ] {
-        for file in files_with(name, &rows) {
-            assert_eq!(shown(file.as_bytes()), "99=62 100=62");
-            assert!(field_warning(&file).starts_with(&format!("ignored {name} in 2 rows")));
+            assert_eq!(read(file.as_bytes(), &chosen), Ok(vec![kept]), "{file}");
         }
     }
 }
@@ -328,7 +314,7 @@ fn a_column_that_fits_some_rows_only_by_chance_changes_no_key() {
 fn a_field_that_takes_effect_is_named_unless_it_belongs_to_a_dump() {
     for (name, field) in [("ttl", "60"), ("db", "3"), ("encoding", "hex")] {
         for file in files_with(name, &[("61", field), ("62", "")]) {
-            assert!(field_warning(&file).starts_with(&format!("applied {name} to 1 row")));
+            assert!(field_warning(&file).starts_with(&format!("applied {name}:")));
         }
     }
     let pairs = [Pair {
@@ -337,7 +323,7 @@ fn a_field_that_takes_effect_is_named_unless_it_belongs_to_a_dump() {
         expiry: Some(Expiry::At(PAST)),
     }];
     for format in FORMATS {
-        let file = String::from_utf8(dumped(format, &pairs, false)).unwrap();
+        let file = String::from_utf8(dumped(format, &pairs, Marks::None)).unwrap();
         assert_eq!(field_warning(&file), "");
     }
 }
@@ -346,7 +332,7 @@ fn a_field_that_takes_effect_is_named_unless_it_belongs_to_a_dump() {
 fn a_csv_dump_with_a_damaged_encoding_is_refused() {
     for row in ["61,6,,hex", "61,62,,he"] {
         let error = shown((DumpFormat::Csv.header() + row).as_bytes());
-        assert!(error.starts_with("line 2: encoding must"), "{error}");
+        assert!(error.starts_with("line 2: encoding is"), "{error}");
     }
 }
 
@@ -358,21 +344,6 @@ fn a_field_without_an_effect_is_named() {
             "key,value,pttl,ttl,TTL\na,b,1,2,3\n",
             "",
             Some(r#"ignored "TTL", "pttl""#),
-        ),
-        (
-            "key,value,ttl\na,b,0\nc,d,1800000000\ne,f,9\n",
-            "",
-            Some("ignored ttl in 2 rows"),
-        ),
-        (
-            "key,value,encoding\na,b,utf-8\n",
-            "",
-            Some("ignored encoding in 1 row"),
-        ),
-        (
-            r#"{"key":1,"value":2,"db":"sales"}"#,
-            "",
-            Some("ignored db in 1 row"),
         ),
         (&late, "", Some(r#"ignored "type""#)),
         (
@@ -398,75 +369,37 @@ fn a_field_without_an_effect_is_named() {
         };
         let mut pairs = Pairs::open(file.as_bytes(), &options, 100).unwrap();
         while pairs.next().unwrap().is_some() {}
-        let warning = pairs.field_warning();
+        let warnings = pairs.field_warnings();
         assert_eq!(
-            warning.as_ref().and_then(|text| text.split(':').next()),
+            warnings.first().and_then(|text| text.split(':').next()),
             named
         );
     }
 }
 
-fn escape_warning(file: &[u8], format: Option<Format>) -> Option<String> {
-    let options = ReadOptions {
-        format,
-        ..ReadOptions::default()
-    };
-    let mut pairs = Pairs::open(file, &options, 100).unwrap();
-    while let Some(row) = pairs.next().unwrap() {
-        row.unwrap();
-    }
-    pairs.escape_warning()
+/// How a dump shows where it ends.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Marks {
+    None,
+    Lines,
+    Count,
 }
 
-#[test]
-fn escapes_get_a_warning_unless_the_file_is_a_dump_or_its_format_is_given() {
-    let late = "a\t1\n".repeat(200) + "b\tC:\\temp\n\\\\nas\t2\n";
-    for (file, place) in [
-        (
-            "a\tD:\\reports\\new\n",
-            "1 line, starting with \\r in line 1",
-        ),
-        (&late, "2 lines, starting with \\t in line 201"),
-        ("a\tC:\\x64\r\n", "1 line, starting with \\x64 in line 1"),
-        (
-            "key\tvalue\na\t1\\n\n",
-            "1 line, starting with \\n in line 2",
-        ),
-    ] {
-        let warning = escape_warning(file.as_bytes(), None).expect(file);
-        assert!(warning.contains(place), "{warning}");
-        for format in [Format::Tsv, Format::PlainTsv] {
-            assert_eq!(escape_warning(file.as_bytes(), Some(format)), None);
-        }
-    }
-    let mut pairs = Vec::from_iter((0..8).map(|key| Pair {
-        key: vec![key],
-        value: "1\n2".into(),
-        expiry: None,
-    }));
-    pairs.sort_by_key(|pair| point(&pair.key));
-    for file in [
-        dumped(DumpFormat::Tsv, &pairs, false),
-        dumped(DumpFormat::Tsv, &pairs[..1], true),
-        "a\tC:\\Users\n".into(),
-        "a,C:\\temp\n".into(),
-    ] {
-        assert_eq!(escape_warning(&file, None), None);
-    }
-}
-
-fn dumped(format: DumpFormat, pairs: &[Pair], is_marked: bool) -> Vec<u8> {
+fn dumped(format: DumpFormat, pairs: &[Pair], marks: Marks) -> Vec<u8> {
     let line = |mark: Mark| {
         mark.line(format == DumpFormat::Json)
-            .repeat(is_marked.into())
+            .repeat((marks == Marks::Lines).into())
     };
     let mut file = Vec::from(line(Mark::Begin) + &format.header());
-    for pair in pairs {
+    for (at, pair) in pairs.iter().enumerate() {
         let date = match pair.expiry {
             Some(Expiry::At(date)) => Some(date),
             _ => None,
         };
         Encoder::new(format).encode(&pair.key, &pair.value, date, &mut file);
+        if at == 0 && marks == Marks::Count && format == DumpFormat::Tsv {
+            tsv::add_count(pairs.len() as u64, &mut file);
+        }
     }
     [file, line(Mark::End(pairs.len() as u64)).into()].concat()
 }
@@ -481,7 +414,7 @@ fn a_marked_dump_is_refused_wherever_it_is_cut_off_and_if_a_line_is_missing() {
         expiry: None,
     });
     for format in FORMATS {
-        let file = dumped(format, &pairs, true);
+        let file = dumped(format, &pairs, Marks::Lines);
         for length in 1..file.len() - 1 {
             let cut = &file[..length];
             assert!(
@@ -506,18 +439,46 @@ fn tricky(pieces: usize) -> impl Strategy<Value = Vec<u8>> {
     vec(piece, 0..pieces).prop_map(|pieces| pieces.concat())
 }
 
+/// Generates pairs in ring order.
+fn any_pairs(count: std::ops::Range<usize>) -> impl Strategy<Value = Vec<Pair>> {
+    let date = proptest::option::of(prop_oneof![PAST..FUTURE, FUTURE..]);
+    btree_map(tricky(3), (tricky(4), date), count).prop_map(|pairs| {
+        let pair = |(key, (value, date)): (_, (_, Option<i64>))| Pair {
+            key,
+            value,
+            expiry: date.map(Expiry::At),
+        };
+        let mut pairs = Vec::from_iter(pairs.into_iter().map(pair));
+        pairs.sort_by_key(|pair| point(&pair.key));
+        pairs
+    })
+}
+
 proptest! {
     #[test]
-    fn every_dump_is_read_as_it_was_written_without_an_option(
-        pairs in btree_map(tricky(3), (tricky(4), proptest::option::of(prop_oneof![PAST..FUTURE, FUTURE..])), 0..5),
-        is_marked in any::<bool>(),
-    ) {
-        let pairs = pairs.into_iter().map(|(key, (value, date))| Pair { key, value, expiry: date.map(Expiry::At) });
-        let mut pairs = Vec::from_iter(pairs);
-        pairs.sort_by_key(|pair| point(&pair.key));
+    fn every_dump_with_marks_is_read_as_it_was_written(pairs in any_pairs(0..5), is_counted in any::<bool>()) {
+        let marks = if is_counted { Marks::Count } else { Marks::Lines };
         for format in FORMATS {
-            let read = read(&dumped(format, &pairs, is_marked)[..], &ReadOptions::default());
+            let read = read(&dumped(format, &pairs, marks)[..], &ReadOptions::default());
             prop_assert_eq!(read.as_ref(), Ok(&pairs), "{:?}", format);
+        }
+    }
+
+    #[test]
+    fn a_dump_without_marks_is_never_misread_and_needs_an_option_only_if_it_is_short(pairs in any_pairs(0..12)) {
+        let file = dumped(DumpFormat::Tsv, &pairs, Marks::None);
+        match read(&file[..], &ReadOptions::default()) {
+            Ok(read) => prop_assert_eq!(read, pairs),
+            Err(why) => prop_assert!(pairs.len() < 8 && why.contains("use --"), "{}", why),
+        }
+    }
+
+    #[test]
+    fn a_dump_with_a_count_is_refused_wherever_it_is_cut_off(pairs in any_pairs(1..4)) {
+        let file = dumped(DumpFormat::Tsv, &pairs, Marks::Count);
+        // Spaces alone are a blank line, and nothing tells that from an empty file.
+        for cut in (1..file.len()).map(|length| &file[..length]).filter(|cut| cut.iter().any(|byte| *byte != b' ')) {
+            prop_assert!(read(cut, &ReadOptions::default()).is_err(), "{}", cut.escape_ascii());
         }
     }
 

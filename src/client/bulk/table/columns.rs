@@ -2,133 +2,114 @@
 
 use std::collections::BTreeMap;
 
-use super::header::{CHOOSE_COLUMNS, Preamble, name_at, named};
 use super::rows::Row;
-use crate::base::plural::counted;
 use crate::client::bulk::attributes::{Attribute, Layout, OtherFields};
 use crate::client::bulk::format::ReadOptions;
+use crate::client::bulk::json::{object_of, quoted};
 
 /// The column names of a CSV dump.
 pub(in crate::client::bulk) const DUMP_HEADER: [&str; 4] =
     ["key", "value", "expires_at", "encoding"];
 
-/// Where the value of a row comes from.
-#[derive(PartialEq, Eq)]
-pub(super) enum Values {
-    Column(usize),
-    /// The value is a JSON object built from all columns except the key column.
-    Rest,
-}
-
 pub(super) struct Columns {
-    /// The name of each column that a row must have. A column whose name is missing or already taken is named
-    /// by its number.
+    /// The name of each column that a row must have, or its number if the name is missing or already taken.
     pub names: Vec<String>,
-    pub key: usize,
-    pub values: Values,
+    key: usize,
+    /// `None` if the value is a JSON object of all other columns.
+    value: Option<usize>,
     pub attributes: BTreeMap<Attribute, usize>,
     pub layout: Layout,
-    pub others: OtherFields,
 }
 
 impl Columns {
-    /// Returns the default layout, with the key in the first column and the value in the second.
-    pub fn two() -> Columns {
-        Columns {
-            names: vec!["1".into(), "2".into()],
-            key: 0,
-            values: Values::Column(1),
-            attributes: BTreeMap::new(),
-            layout: Layout::Foreign,
-            others: OtherFields::default(),
-        }
-    }
-
     /// Selects the columns that the user asked for, or the obvious columns if the user did not choose. If there
     /// is no obvious choice, the error names the options to use.
-    pub fn of(top: &Preamble<'_>, options: &ReadOptions) -> Result<Columns, String> {
-        let names = names_of(top, options.is_ragged);
-        let all = match top.header {
-            Some(_) => format!("the columns {names:?}").replace(['[', ']'], ""),
-            None => format!("{} and no header", counted(names.len(), "column")),
-        };
+    pub fn of(
+        header: Option<&Row>,
+        data: &[Row],
+        options: &ReadOptions,
+        others: &mut OtherFields,
+    ) -> Result<Columns, String> {
+        let names = names_of(header, data, options.is_ragged);
+        let all = format!("the table has the columns {names:?}").replace(['[', ']'], "");
         let find = |name: &str| {
-            let found = top
-                .header
-                .map(|header| named(header, name))
-                .unwrap_or_default();
+            let found = header.map(|header| header.named(name)).unwrap_or_default();
             match (name.parse::<usize>(), &found[..]) {
                 (Ok(number), _) if (1..=names.len()).contains(&number) => Ok(number - 1),
                 (_, [at]) if *at < names.len() => Ok(*at),
-                (_, []) => Err(format!(
-                    "--columns: there is no column {name:?}; the table has {all}"
-                )),
+                (_, []) => Err(format!("--columns: there is no column {name:?}; {all}")),
                 _ => Err(format!(
-                    "--columns: several columns are named {name:?}; select the column by its number instead"
+                    "--columns: several columns are named {name:?}; give the number of one instead"
                 )),
             }
         };
-        let (key, values) = match (&options.columns[..], find("key").ok(), find("value").ok()) {
-            ([key, value], ..) => (find(key)?, Values::Column(find(value)?)),
-            ([key], ..) => (find(key)?, Values::Rest),
-            (_, key, _) if options.rest_as_json => (key.unwrap_or(0), Values::Rest),
-            (_, Some(key), Some(value)) => (key, Values::Column(value)),
+        let (key, value) = match (&options.columns[..], find("key").ok(), find("value").ok()) {
+            ([key, value], ..) => (find(key)?, Some(find(value)?)),
+            ([key], ..) => (find(key)?, None),
+            (_, key, _) if options.rest_as_json => (key.unwrap_or(0), None),
+            (_, Some(key), Some(value)) => (key, Some(value)),
             _ if names.len() > 2 => {
-                return Err(format!("the table has {all}: {CHOOSE_COLUMNS}"));
+                return Err(format!(
+                    "{all}: select two columns with --columns KEY,VALUE, or keep all columns with --columns KEY \
+                     --rest-as-json"
+                ));
             }
-            (_, Some(1), _) | (_, _, Some(0)) => (1, Values::Column(0)),
-            _ => (0, Values::Column(1)),
+            (_, Some(1), _) | (_, _, Some(0)) => (1, Some(0)),
+            _ => (0, Some(1)),
         };
-        let rest = (0..names.len()).filter(|at| *at != key && values != Values::Column(*at));
-        let mut others = OtherFields::new(options);
-        let attributes = others.attributes(rest.map(|at| (names[at].as_str(), at)));
-        let layout = if names == DUMP_HEADER {
-            Layout::Dump
-        } else {
-            Layout::Foreign
-        };
+        let rest = (0..names.len()).filter(|at| *at != key && value != Some(*at));
         Ok(Columns {
+            attributes: others.attributes(rest.map(|at| (names[at].as_str(), at))),
+            layout: Layout::of(names == DUMP_HEADER),
             names,
             key,
-            values,
-            attributes,
-            layout,
-            others,
+            value,
         })
+    }
+
+    /// Returns the key and the value of a row, whose fields `field` returns.
+    pub fn select(
+        &self,
+        field: impl Fn(usize) -> Result<Vec<u8>, String>,
+    ) -> Result<(Vec<u8>, Vec<u8>), String> {
+        if let Some(at) = self.value {
+            return Ok((field(self.key)?, field(at)?));
+        }
+        let mut members = Vec::new();
+        for at in (0..self.names.len()).filter(|at| *at != self.key) {
+            // Every field becomes a string, because the postal code `08123` must keep its leading zero.
+            let text = String::from_utf8(field(at)?)
+                .or(Err("JSON cannot hold a field that is not text"))?;
+            members.push((&self.names[at], quoted(&text)));
+        }
+        Ok((field(self.key)?, object_of(members)))
     }
 
     /// Returns the minimum number of fields that a row needs in order to contain its key and its value.
     pub fn needed(&self) -> usize {
-        match self.values {
-            Values::Column(at) => self.key.max(at) + 1,
-            Values::Rest => self.key + 1,
-        }
+        self.key.max(self.value.unwrap_or(0)) + 1
     }
 
     pub fn describe(&self) -> String {
-        let name = |at: usize| self.names[at].escape_debug();
-        let values = match self.values {
-            Values::Column(at) => format!("column \"{}\"", name(at)),
-            Values::Rest => "all other columns, as JSON".into(),
-        };
-        format!(
-            "keys from column \"{}\", values from {values}",
-            name(self.key)
-        )
+        let name = |at: usize| format!("column {:?}", self.names[at]);
+        let values = self.value.map_or("all other columns, as JSON".into(), name);
+        format!("keys from {}, values from {values}", name(self.key))
     }
 }
 
-fn names_of(top: &Preamble<'_>, is_ragged: bool) -> Vec<String> {
-    let mut lengths = Vec::from_iter(top.data.iter().map(Row::len).filter(|length| *length > 1));
-    lengths.sort_unstable();
-    let usual = lengths.get(lengths.len().saturating_sub(1) / 2).copied();
-    let usual = if is_ragged { lengths.pop() } else { usual };
-    let length = top.header.map(Row::len).or(usual).unwrap_or(0);
+fn names_of(header: Option<&Row>, data: &[Row], is_ragged: bool) -> Vec<String> {
+    let mut lengths = data.iter().map(Row::len).filter(|length| *length > 1);
+    let usual = if is_ragged {
+        lengths.max()
+    } else {
+        lengths.next()
+    };
     // A trailing separator on every row does not add a column.
-    let filled = top.data.iter().chain(top.header).map(Row::filled).max();
+    let filled = data.iter().chain(header).map(Row::filled).max();
+    let width = header.map(Row::len).or(usual).min(filled).unwrap_or(0);
     let mut names = Vec::new();
-    for at in 0..length.min(filled.unwrap_or(0)).max(2) {
-        let name = top.header.map(|header| name_at(header, at));
+    for at in 0..width.max(2) {
+        let name = header.map(|header| header.name(at));
         let name = name.filter(|name| !name.is_empty() && !names.contains(name));
         names.push(name.unwrap_or_else(|| (at + 1).to_string()));
     }

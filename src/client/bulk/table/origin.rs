@@ -1,58 +1,52 @@
-//! Guesses what wrote a file. The answer determines how much format detection is applied to the file.
-//!
-//! A dump can contain anything, including a first pair that looks like a header, or keys in quotes. It must
-//! still load unchanged without any options. A dump is recognized by the order of its keys, which are sorted
-//! by their positions on the ring.
+//! Recognizes a TSV dump by its marks or, if it has none, by the ring order of its keys.
 
 use crate::client::bulk::lines::Sample;
 use crate::client::bulk::marks::Mark;
-use crate::client::bulk::tsv::decode;
+use crate::client::bulk::tsv;
 use crate::hashing::hash_ring::point;
 
-/// The number of keys in ring order that identifies a dump. Eight keys are in that order by chance in only one
-/// of 40,320 files.
+/// So many keys in ring order identify a dump. They are in that order by chance in one of 40,320 files.
 const CERTAIN: usize = 8;
 
+/// What wrote a file. A dump can have any pairs, including some that look like a header or like quoted text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::client::bulk) enum Origin {
-    /// The file was written by `storedump`, so nothing about its format is guessed.
     Dump,
-    /// The file may have been written by `storedump`, but it has too few keys to be sure. It is read as a dump,
-    /// with a warning if its content suggests another format.
+    /// The file may be a dump without marks, but has too few keys to be sure.
     ShortDump,
-    /// The file has the format of a dump, but its keys are not in ring order, as in the output of a script. It
-    /// is read as a dump unless it has the header `key`, `value`, a title above an empty row, or only quoted keys.
-    Script,
-    /// The file has the format of a dump, except for its line endings, byte-order mark or encoding. It is read
-    /// like any other file, but a first row that may be a header is only worth a warning, as it is in a `Script`.
-    Edited,
-    /// Any other file. It is rejected if its format is ambiguous.
     Other,
 }
 
 impl Origin {
-    /// Returns true if the file was not written in the exact format of a dump, so its format must be detected.
-    pub fn is_foreign(self) -> bool {
-        matches!(self, Origin::Edited | Origin::Other)
-    }
-
     pub fn of(sample: &Sample) -> Origin {
         let lines = sample.texts();
-        let is_marked = lines.first().is_some_and(|line| Mark::of(line).is_some());
-        if is_marked && lines.get(1).is_some_and(|line| line.contains(&b'\t')) {
+        let has_marker = matches!(lines[..], [first, second, ..]
+            if Mark::of(first).is_some() && second.contains(&b'\t'));
+        let has_count = |line: &&[u8]| tsv::Parts::of(line).count.is_some();
+        if has_marker || lines.iter().any(has_count) {
             return Origin::Dump;
         }
-        let keys = lines
-            .iter()
-            .map(|line| decode(line).map(|(key, ..)| (point(&key), key)));
-        let Ok(keys) = keys.collect::<Result<Vec<_>, _>>() else {
+        let Ok(pairs): Result<Vec<_>, _> = lines.iter().map(|line| tsv::decode(line)).collect()
+        else {
             return Origin::Other;
         };
-        match keys.is_sorted_by(|one, next| one < next) {
-            true if keys.len() >= CERTAIN => Origin::Dump,
-            _ if !sample.is_unix => Origin::Edited,
-            true => Origin::ShortDump,
-            false => Origin::Script,
+        let places = pairs.iter().map(|(key, ..)| (point(key), key));
+        if !places.is_sorted_by(|one, next| one < next) || !sample.is_unix && pairs.len() < CERTAIN
+        {
+            return Origin::Other;
+        }
+        // `C:\temp` and `\\nas` consist of escapes by accident. Those for any other byte are no accident.
+        let is_escaped = |field: &[u8]| {
+            let mut escaped = Vec::new();
+            tsv::escape(field, &mut escaped);
+            field.iter().skip(1).any(|byte| *byte == b'\\')
+                || escaped.windows(2).any(|two| two == b"\\x")
+        };
+        let shows_dump = |(key, value, _): &tsv::Pair<'_>| is_escaped(key) || is_escaped(value);
+        if pairs.len() >= CERTAIN || pairs.iter().any(shows_dump) {
+            Origin::Dump
+        } else {
+            Origin::ShortDump
         }
     }
 }

@@ -217,6 +217,20 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def list_pairs(self, range, has_all_databases):
+        """
+        Works like `list_keys`, but returns the values too, and all pages show the store at one instant. Set only the
+        `prefix` of the first range. That call takes a snapshot, which holds up all writes for a moment, and the last
+        page drops it. If a call is refused as ABORTED, the snapshot is lost, and the listing must start again. With
+        `has_all_databases`, a listing without a prefix goes on with the keys of the Redis databases 1 to 15.
+
+        Parameters:
+         - range
+         - has_all_databases
+
+        """
+        pass
+
     def wait_for_change(self, key, version, timeout):
         """
         Reads a key like `fetch`, but first waits until its version differs from `version`. For this
@@ -1327,6 +1341,47 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         if result.refused is not None:
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "list_keys failed: unknown result")
+
+    def list_pairs(self, range, has_all_databases):
+        """
+        Works like `list_keys`, but returns the values too, and all pages show the store at one instant. Set only the
+        `prefix` of the first range. That call takes a snapshot, which holds up all writes for a moment, and the last
+        page drops it. If a call is refused as ABORTED, the snapshot is lost, and the listing must start again. With
+        `has_all_databases`, a listing without a prefix goes on with the keys of the Redis databases 1 to 15.
+
+        Parameters:
+         - range
+         - has_all_databases
+
+        """
+        self.send_list_pairs(range, has_all_databases)
+        return self.recv_list_pairs()
+
+    def send_list_pairs(self, range, has_all_databases):
+        self._oprot.writeMessageBegin('list_pairs', TMessageType.CALL, self._seqid)
+        args = list_pairs_args()
+        args.range = range
+        args.has_all_databases = has_all_databases
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_list_pairs(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = list_pairs_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "list_pairs failed: unknown result")
 
     def wait_for_change(self, key, version, timeout):
         """
@@ -2935,6 +2990,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["write_atomically"] = Processor.process_write_atomically
         self._processMap["fetch_atomically"] = Processor.process_fetch_atomically
         self._processMap["list_keys"] = Processor.process_list_keys
+        self._processMap["list_pairs"] = Processor.process_list_pairs
         self._processMap["wait_for_change"] = Processor.process_wait_for_change
         self._processMap["wait_for_prefix"] = Processor.process_wait_for_prefix
         self._processMap["wait_for_lock"] = Processor.process_wait_for_lock
@@ -3392,6 +3448,32 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("list_keys", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_list_pairs(self, seqid, iprot, oprot):
+        args = list_pairs_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = list_pairs_result()
+        try:
+            result.success = self._handler.list_pairs(args.range, args.has_all_databases)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("list_pairs", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -5209,6 +5291,57 @@ class list_keys_result(TBase):
 all_structs.append(list_keys_result)
 list_keys_result.thrift_spec = (
     (0, TType.STRUCT, 'success', [KeyPage, None], None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class list_pairs_args(TBase):
+    """
+    Attributes:
+     - range
+     - has_all_databases
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'range',
+        'has_all_databases',
+    )
+
+
+    def __init__(self, range = None, has_all_databases = None,):
+        self.range = range
+        self.has_all_databases = has_all_databases
+all_structs.append(list_pairs_args)
+list_pairs_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRUCT, 'range', [KeyRange, None], None, ),  # 1
+    (2, TType.BOOL, 'has_all_databases', None, None, ),  # 2
+)
+
+
+class list_pairs_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success = None, refused = None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(list_pairs_result)
+list_pairs_result.thrift_spec = (
+    (0, TType.STRUCT, 'success', [PairPage, None], None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 

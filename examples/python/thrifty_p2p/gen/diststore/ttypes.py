@@ -731,7 +731,7 @@ class KeyRange(TBase):
      - prefix
      - first
      - limit
-     - snapshot: Only for `scan`: read the keys as they were in this snapshot (see `take_snapshot`).
+     - snapshot: Read the keys as they were in this snapshot (see `take_snapshot`).
      - accepts_links: True if a value of more than 16 MiB may be returned as a link. Otherwise a scan with values fails at
     such a value. In a snapshot, pass the link to `read_piece`. Outside one, call `fetch_link`.
      - is_local: Only for `scan`: read all keys that the called node holds, in any placement and even while it refuses reads.
@@ -807,6 +807,31 @@ class SortedKeys(TBase):
         self.keys = keys
         self.next_key = next_key
         self.busy = busy
+
+
+class PairPage(TBase):
+    """
+    The reply to `list_pairs`.
+
+    Attributes:
+     - pairs: The keys with their values, in byte order. A value of more than 16 MiB is a link for `read_piece`.
+     - next_range: The range for the next call. It is absent in the last page.
+     - has_legacy: True if the cluster has legacy nodes. The keys that only they hold are missing.
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'pairs',
+        'next_range',
+        'has_legacy',
+    )
+
+
+    def __init__(self, pairs = None, next_range = None, has_legacy = None,):
+        self.pairs = pairs
+        self.next_range = next_range
+        self.has_legacy = has_legacy
 
 
 class KeyCount(TBase):
@@ -2494,6 +2519,13 @@ SortedKeys.thrift_spec = (
     (1, TType.LIST, 'keys', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
     (2, TType.STRING, 'next_key', 'BINARY', None, ),  # 2
     (3, TType.BOOL, 'busy', None, None, ),  # 3
+)
+all_structs.append(PairPage)
+PairPage.thrift_spec = (
+    None,  # 0
+    (1, TType.LIST, 'pairs', (TType.STRUCT, [ListedKey, None], False), None, ),  # 1
+    (2, TType.STRUCT, 'next_range', [KeyRange, None], None, ),  # 2
+    (3, TType.BOOL, 'has_legacy', None, None, ),  # 3
 )
 all_structs.append(KeyCount)
 KeyCount.thrift_spec = (
