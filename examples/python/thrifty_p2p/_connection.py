@@ -29,6 +29,7 @@ VERDICT_POLL = 0.05  # how often a slow call then looks for the result of the ch
 ROUND_TRIPS = 4  # a call to a distant node is slow only after this many round trips
 MAX_VALUE = 16 * 1024 * 1024
 BUFFER = 64 * 1024
+UNTRUSTED = "access denied: the node does not trust "  # the interface fixes these words
 
 FAILURES = (TTransportException, TApplicationException, TProtocolException, OSError, UnicodeError)
 TLS_CLOSED = (ssl.SSLEOFError, ssl.SSLZeroReturnError)  # without and with close_notify
@@ -83,6 +84,8 @@ class CallFailed(Exception):
                 "and THRIFTY_TLS_CA"
             )
             return CallFailed(f"{node} did not answer with a Thrift message: {hint}", True)
+        if is_untrusted(cause):
+            return CallFailed(f"cannot connect to {node}: {cause}", True)
         if is_unknown_method(cause):
             return CallFailed(f"{node} is a different kind of node and lacks this method: {cause}", True)
         return CallFailed(f"the call to {node} failed: {cause}")
@@ -95,6 +98,11 @@ def is_unknown_method(error: BaseException | None) -> bool:
 def is_denial(error: BaseException) -> bool:
     """Recognizes a denial by a method that cannot throw `Refused`. The interface fixes these words."""
     return isinstance(error, TApplicationException) and str(error).startswith("access denied: ")
+
+
+def is_untrusted(error: BaseException) -> bool:
+    """Recognizes the denial with which a node turns this host away, before it has read the call."""
+    return is_denial(error) and str(error).startswith(UNTRUSTED)
 
 
 class Stream:

@@ -10,10 +10,12 @@ import socket
 import time
 from contextlib import closing
 
-from ._connection import CONNECT_TIMEOUT, FAILURES, Connection
+from ._connection import CONNECT_TIMEOUT, FAILURES, UNTRUSTED, Connection, is_untrusted
+from ._errors import Unavailable
 from ._parallel import at_each
 from ._peers import pause
 from ._server import log
+from ._tls import context_of_environment
 from .address import all_peers, given_peers
 
 
@@ -46,15 +48,18 @@ class PeerVariable:
         for peer, found in answers.items():
             if found == self._service_type:
                 return peer
+        for peer, found in answers.items():
+            if found.startswith(UNTRUSTED):
+                raise Unavailable(f"cannot connect to {peer} (from THRIFTY_PEER): {found}")
         others = " and a ".join(sorted(set(answers.values())))
         log.warning("THRIFTY_PEER names a %s, which this node cannot join; name its peers with -h", others)
         return None
 
 
 def _service_type_of(peer: str) -> str | None:
-    """Returns what kind of server the peer is, or None if it does not answer."""
+    """Returns what kind of server the peer is, or why it refuses this host, or None if it does not answer."""
     try:
-        connection = Connection(peer, None, CONNECT_TIMEOUT)
+        connection = Connection(peer, context_of_environment(), CONNECT_TIMEOUT)
     except FAILURES:
         return None
     with closing(connection):
@@ -62,5 +67,5 @@ def _service_type_of(peer: str) -> str | None:
             return str(connection.stub.service_type())
         except socket.timeout:
             return None
-        except FAILURES:
-            return "server with TLS or another protocol"
+        except FAILURES as e:
+            return str(e) if is_untrusted(e) else "server with other TLS settings or another protocol"

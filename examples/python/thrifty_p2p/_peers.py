@@ -25,7 +25,8 @@ from typing import TypeVar
 
 from ._background import Background
 from ._cancellation import cancellable, current_scope, is_from_signal
-from ._connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, now
+from ._connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, is_untrusted, now
+from ._discovery import is_of_other_user
 from ._errors import RefusalKind, Refused, Unavailable, refusal_kind
 from ._liveness import Liveness
 from ._pool import Pool
@@ -52,7 +53,7 @@ def pause() -> None:
 
 
 def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]) -> str:
-    """Returns the first node on this host whose service types satisfy `is_wanted`.
+    """Returns the first node of this user or of the system whose service types satisfy `is_wanted`.
 
     Raises `Unavailable` if there is no such node.
     """
@@ -61,9 +62,12 @@ def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]
         try:
             with closing(Connection(name, tls, PROBE_TIMEOUT)) as node:
                 types = node.stub.service_types()
-            if is_wanted(types):
+            if not is_wanted(types):
+                reasons.append(f"{name} is a {''.join(types[-1:])}")
+            elif is_of_other_user(name):
+                reasons.insert(0, f"{name} belongs to another user")
+            else:
                 return name
-            reasons.append(f"{name} is a {''.join(types[-1:])}")
         except ConnectionRefusedError:
             continue
         except FAILURES as e:
@@ -195,7 +199,8 @@ class Peers:
             if not isinstance(e, (CallFailed, *FAILURES)) or is_from_signal(e):
                 self._start_check(background, name, needs_clock)
                 raise
-            if is_denial(e):
+            # A node that turns this host away is as useless as one behind a firewall, and relaying may help.
+            if is_denial(e) and not is_untrusted(e):
                 raise Refused(f"{name} refuses: {e}", kind=RefusalKind.DENIED) from None
             is_overdue = isinstance(e, socket.timeout) and now() >= started + timeout
             # The node is not to blame for a short timeout, or for a slow name lookup.
@@ -209,7 +214,7 @@ class Peers:
             if isinstance(e, CallFailed):
                 raise
             failure = CallFailed.of(name, e)
-            failure.was_connected = connection is not None
+            failure.was_connected = connection is not None and not is_untrusted(e)
             raise failure from e
 
     def _pool(self, name: str) -> Pool:

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import chain
 from typing import Generic, Literal, TypeVar, cast, overload
 
-from . import _delivery, _status, _transactions, _updates, _watches
+from . import _delivery, _snapshots, _status, _transactions, _updates, _watches
 from ._claim import Claim
 from ._connection import MAX_VALUE, now
 from ._errors import Conflict, LockLost
@@ -23,7 +23,16 @@ from ._peers import STORE
 from ._router import Router, at_serving_node, size_of
 from ._status import Status
 from ._tls import Tls
-from .gen.diststore.ttypes import Comparison, ReadResult, Update, UpdateKind, Write, WriteResult
+from .gen.diststore.ttypes import (
+    Comparison,
+    KeyRange,
+    PairPage,
+    ReadResult,
+    Update,
+    UpdateKind,
+    Write,
+    WriteResult,
+)
 
 MAX_KEY = 65_531
 MAX_PAGE = 65_536  # the maximum number of keys in a page
@@ -32,7 +41,7 @@ MAX_BATCH_BYTES = 1024 * 1024  # a single pair that is larger than this is sent 
 MIN_BATCH_BYTES = 16 * 1024
 FIRST_BATCH_BYTES = 128 * 1024  # later batches of writes are sized by the speed of the previous batch
 BATCH_TIME = 0.2  # the share of the timeout that a batch of writes should take
-ITEMS = 256  # how many values `items` fetches at a time
+WATCHED_VALUES = 256  # how many values `watch_prefix` fetches at a time
 MAX_TTL = 1e15  # in seconds; the same duration in milliseconds must fit into 64 bits
 PAGE_WAIT = 10.0  # how many seconds a node may spend collecting a page of keys from the other nodes
 
@@ -314,10 +323,13 @@ class Store(Network, Generic[V]):
         return (listed.key for listed in self._listed(_checked(prefix, "prefix", MAX_KEY)))
 
     def items(self, prefix: Key = b"") -> Iterator[tuple[V, V]]:
-        """Yields a (key, value) tuple for each key that starts with `prefix`, in the same order as `keys`."""
-        batches = _batches(self.keys(prefix), len, ITEMS)
-        pairs = (pair for keys in batches for pair in zip(keys, self.get_many(keys)))
-        return ((key, value) for key, value in pairs if value is not None)
+        """Yields a (key, value) tuple for each key that starts with `prefix`, in the same order as `keys`.
+
+        All pairs come from one instant, which holds up the writes of the whole store for a moment. They are
+        all read before the first is yielded. Beyond 64 MiB, they wait in a temporary file.
+        """
+        pairs = _snapshots.pairs(self._pair_page, _checked(prefix, "prefix", MAX_KEY))
+        return ((self._returned(key, "surrogateescape"), self._value_of(key, value)) for key, value in pairs)
 
     def count(self, prefix: Key = b"") -> int:
         """Returns the number of keys that start with `prefix`."""
@@ -343,6 +355,10 @@ class Store(Network, Generic[V]):
         """Queries all nodes and reports whether every key is fully replicated."""
         return _status.ask(self._peers, self.members())
 
+    def _pair_page(self, wanted: KeyRange) -> PairPage:
+        question = partial(at_serving_node, lambda node: node.stub.list_pairs(wanted, False))
+        return self._peers.ask(question, self._deadline(), PAGE_WAIT)
+
     def _lease(self, name: Key, ttl: float | timedelta, timeout: float | None) -> Lease:
         claim = Claim(self._router, _key(name), (_millis(ttl) or 0) / 1000)
         return Lease(claim, _watches.deadline_after(timeout))
@@ -357,7 +373,7 @@ class Store(Network, Generic[V]):
             return ((as_bytes(listed.key), listed.version) for listed in self._listed(checked))
 
         def read(keys: Iterable[bytes]) -> _watches.Pairs:
-            batch = next(_batches(keys, len, ITEMS), [])
+            batch = next(_batches(keys, len, WATCHED_VALUES), [])
             return zip(batch, self._router.read(batch)) if batch else []
 
         follower = _watches.PrefixWatch(self._router, checked, listing, read)

@@ -1,4 +1,4 @@
-"""The TLS certificate, private key and certificate authority that a client uses."""
+"""The TLS certificate, private key and certificate authority that a client or a node uses."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
+from functools import lru_cache
 from typing import NamedTuple
 
 VARIABLES = ("THRIFTY_TLS_CERT", "THRIFTY_TLS_KEY", "THRIFTY_TLS_CA")
@@ -44,18 +45,22 @@ class Renewing:
     Threads can share it without a lock. At worst, two of them load the same files.
     """
 
-    def __init__(self, files: Tls) -> None:
+    def __init__(self, files: Tls, is_server: bool = False) -> None:
         # The paths must stay valid if the process changes its directory. Symbolic links are not resolved.
         self._files = Tls(*map(os.path.abspath, files))
         self._version = self._refused = _version(self._files)
-        self._context = files.context()
+        self._side = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
+        self._context = _context(files, ssl.SSLContext(self._side), None)
         self._can_reload = all(map(os.path.isfile, files))  # a pipe can be read only once
         # A certificate may come from another CA than the nodes' certificates. It cannot be checked here then.
         self._checks_trust = False
         if self._can_reload:
-            with suppress(ValueError):
-                _check_trust(self._files)
+            try:
+                _check_trust(self._files, is_server)
                 self._checks_trust = True
+            except ValueError:
+                if is_server:
+                    raise
 
     def context(self) -> ssl.SSLContext:
         """Returns the context of the newest files that were usable."""
@@ -63,14 +68,25 @@ class Renewing:
             try:
                 # Files that are replaced one by one pass through combinations that the nodes would reject.
                 if self._checks_trust:
-                    _check_trust(self._files)
-                self._context = _context(self._files, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), _no_password)
+                    _check_trust(self._files, self._side == ssl.PROTOCOL_TLS_SERVER)
+                self._context = _context(self._files, ssl.SSLContext(self._side), _no_password)
                 self._version = version
             except ValueError as e:
                 if version != self._refused:
                     log.warning("the previous TLS files stay in use: %s", e)
                 self._refused = version
         return self._context
+
+
+def context_of_environment() -> ssl.SSLContext | None:
+    """Returns the context for a new connection to a node, if THRIFTY_TLS_* ask for TLS."""
+    files = Tls.of_environment()
+    return _renewing(*map(str, files)).context() if files else None
+
+
+@lru_cache(maxsize=1)
+def _renewing(cert: str, key: str, ca: str) -> Renewing:
+    return Renewing(Tls(cert, key, ca))
 
 
 def _version(files: Tls) -> list[tuple[int, ...]]:
@@ -103,13 +119,14 @@ def _context(files: Tls, context: ssl.SSLContext, password: Callable[[], bytes] 
     return context
 
 
-def _check_trust(files: Tls) -> None:
+def _check_trust(files: Tls, is_server: bool) -> None:
     """Raises `ValueError` unless a node with the same CA file would accept the certificate.
 
     The module `ssl` verifies certificates only in a handshake, so this function makes one in memory.
     """
     client = _context(files, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), _no_password)
-    client.verify_mode = ssl.CERT_NONE  # the other side shows a certificate that may be for clients only
+    if not is_server:
+        client.verify_mode = ssl.CERT_NONE  # the other side shows a certificate that may be for clients only
     server = _context(files, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), _no_password)
     up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
     sides = client.wrap_bio(down, up), server.wrap_bio(up, down, server_side=True)
@@ -118,4 +135,6 @@ def _check_trust(files: Tls) -> None:
             with suppress(ssl.SSLWantReadError):
                 side.do_handshake()
     except ssl.SSLError as e:
-        raise ValueError(f"the certificate {files.cert} is not valid for the CA in {files.ca}: {e}") from None
+        use = "a node of " if is_server else ""
+        reason = f"the certificate {files.cert} is not valid for {use}the CA in {files.ca}: {e}"
+        raise ValueError(reason) from None

@@ -1,9 +1,12 @@
 """`Node`, which runs a location node inside a Python process.
 
 The node implements the same Thrift methods as a legacy node (the original Python program of 2009), so it
-supports neither tags nor TLS. Nodes started with the `location` command use these methods to talk to it.
+has no tags. Nodes started with the `location` command use these methods to talk to it.
 Once per second, the node asks every member for its member list. This is how it detects dead members, and
 how it finds members whose `add` call it missed. The approach works for up to a few dozen nodes.
+
+With the variables THRIFTY_TLS_CERT, THRIFTY_TLS_KEY and THRIFTY_TLS_CA, the node and `calling` use TLS, and
+every caller needs a certificate of the CA. Without them, the node refuses the hosts that it does not trust.
 
 To write your own service, define a Thrift interface that extends `locator.Locator`. Derive its handler from
 `Node`, set `service_chain`, add your methods, and pass the class to `serve`. A method can look up the owner
@@ -26,7 +29,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, TypeVar
 
-from ._connection import FAILURES, CallFailed, Connection
+from ._connection import FAILURES, CallFailed, Connection, is_unknown_method
+from ._discovery import is_of_other_user
 from ._errors import Error, Unavailable
 from ._keys import K, Key, several
 from ._parallel import at_each
@@ -36,7 +40,8 @@ from ._rendezvous import Rendezvous
 from ._ring import Ring
 from ._server import STOP_CHECK, Server, log
 from ._share import Share, follow
-from ._tls import VARIABLES
+from ._tls import Tls, context_of_environment
+from ._trust import Networks, Trust, given_networks
 from .address import (
     FIRST_PORT,
     all_peers,
@@ -51,7 +56,7 @@ from .address import (
     split,
 )
 from .gen.locator import Locator
-from .gen.locator.ttypes import Location
+from .gen.locator.ttypes import Location, TrustList
 
 __all__ = ["FAILURES", "Node", "calling", "main", "options", "serve"]
 
@@ -81,7 +86,7 @@ class calling:
         self._client, self._timeout = client, timeout
 
     def __enter__(self) -> Any:
-        self._connection = Connection(self._name, None, self._timeout)
+        self._connection = Connection(self._name, context_of_environment(), self._timeout)
         return self._client(self._connection.protocol) if self._client else self._connection.stub
 
     def __exit__(self, *_: object) -> None:
@@ -105,6 +110,8 @@ class Node:
         self._process = os.getpid()
         self._has_left = threading.Event()
         self._is_searching = False  # true while the node looks for a cluster on this host
+        self._probed: Iterable[str] = ()  # the nodes that were members, or may become members
+        self._trust = Trust(Networks([], name), self.known)
 
     @classmethod
     def start(
@@ -114,6 +121,7 @@ class Node:
         advertise: str | None = None,
         bootstrap: bool = False,
         search: bool = False,
+        trust: str | Iterable[str] = (),
         processor: type = Locator.Processor,
     ) -> N:
         """Starts a node in background threads, and joins the cluster of the first peer that responds.
@@ -125,14 +133,19 @@ class Node:
         With `bootstrap=True`, the node starts a new cluster without contacting any peer. With `search=True`,
         it ignores the named peers and looks on this host. `advertise` is the node's address, and defaults to
         the local address that this host uses to reach the peers.
+
+        `trust` names the networks whose hosts may call the node without TLS, besides this host, the peers and
+        the members. It defaults to THRIFTY_TRUST, or else to the networks that the cluster trusts.
         """
         named = [] if bootstrap or search else all_peers(given_peers(peers))
-        server = Server(advertise or own_address(named), PORTS if port is None else [port])
-        if any(map(os.environ.get, VARIABLES)):
-            log.warning("a Python node ignores THRIFTY_TLS_*: anyone can call %s without TLS", server.name)
+        networks = given_networks(trust)
+        ports = PORTS if port is None else [port]
+        server = Server(advertise or own_address(named), ports, Tls.of_environment())
         node = cls(server.name)
+        node._trust = Trust(Networks(networks, node.name), lambda: [*node.known(), *node._probed])
+        node._trust.add_peers(named)
         node._is_searching = not named and not bootstrap
-        server.start(node._processor_of(processor))
+        server.start(node._processor_of(processor), node._trust)
         try:
             others = node._search_host() if node._is_searching else node._others_among(named)
             node._is_searching = False
@@ -214,6 +227,7 @@ class Node:
         with calling(peer) as node:
             for name in self._members_at(node):
                 self._change(name, is_member=True)
+            self._follow_trust(peer, node)
             node.join(location_of(self.name))
 
     def leave_network(self) -> None:
@@ -224,6 +238,14 @@ class Node:
         if (found := node.service_type()) != self.service_type():
             raise ConnectionError(f"the peer is a {found}, not a {self.service_type()}")
         return set(map(name_of, node.get_all()))
+
+    def _follow_trust(self, name: str, node: Locator.Client) -> None:
+        if self._trust.follows(name):
+            try:
+                self._trust.adopt(node.trust_list())
+            except FAILURES as e:
+                if not is_unknown_method(e):  # a legacy node has no list
+                    raise
 
     def _processor_of(self, processor: type) -> Locator.Processor:
         """Returns an instance of `processor` that knows only the methods that this handler implements."""
@@ -251,6 +273,8 @@ class Node:
         addresses = dict.fromkeys([split(self.name)[0], "127.0.0.1"])
         for peer in self._others_among(f"{address}:{port}" for address in addresses for port in PROBED):
             with suppress(*FAILURES), calling(peer) as node:
+                if is_of_other_user(peer):
+                    continue
                 if self._members_at(node):
                     return [peer]
                 searching.append(peer)
@@ -282,7 +306,7 @@ class Node:
         misses = {f"{address}:{port}": 0 for host, port in map(split, peers) for address in resolve(host)[:1]}
         while not self.leaving.wait(PROBE_PAUSE):
             with suppress(RuntimeError):  # no thread could be started, so try again in the next round
-                misses = self._probe_all(misses)
+                misses = self._probed = self._probe_all(misses)
         self.leave_network()
         server.stop()
         self._has_left.set()
@@ -317,6 +341,7 @@ class Node:
         try:
             with calling(name) as node:
                 listed = self._members_at(node)
+                self._follow_trust(name, node)
                 if self.name not in listed:
                     node.add(location_of(self.name), list(map(location_of, listed)))
                 return listed
@@ -353,7 +378,7 @@ class Node:
         log.info("members: %s", " ".join(self._ring.nodes))
 
     def die(self) -> None:
-        """Stops the node. As with a legacy node, any client that can connect may call this."""
+        """Stops the node. As with a legacy node, every client that the node accepts may call this."""
         self.leaving.set()
 
     # The methods of locator.Locator. `authorities` lists the nodes that already know about the change.
@@ -380,6 +405,9 @@ class Node:
         owner = self._ring.owner(key)
         return location_of(owner) if owner else Location("", 0)
 
+    def trust_list(self) -> TrustList:
+        return self._trust.shown()
+
 
 def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> None:
     """Runs a node as the main program. Logs to stderr, and serves until Ctrl-C, SIGTERM or a `die()` call."""
@@ -404,9 +432,12 @@ def _start(
     handler: type[Node], processor: type, options: argparse.Namespace
 ) -> tuple[Node, PeerVariable | None]:
     """Starts the node. Also returns THRIFTY_PEER if the node had to start without the peers in it."""
-    start = partial(handler.start, port=options.port, advertise=options.advertise, processor=processor)
+    trust = getattr(options, "trust", None) or ()  # a program's own parser may lack the newer options
+    start = partial(
+        handler.start, port=options.port, advertise=options.advertise, trust=trust, processor=processor
+    )
     has_variable = bool(os.environ.get("THRIFTY_PEER"))
-    if getattr(options, "bootstrap", False):  # a program's own parser may lack this option
+    if getattr(options, "bootstrap", False):
         if has_variable:
             log.warning("--bootstrap ignores the peers in THRIFTY_PEER, and starts a separate cluster")
         return start(bootstrap=True), None
@@ -422,6 +453,7 @@ def _start(
     # A node leaves loopback only if it is one of the missing peers, and not because a store is elsewhere.
     node = start(search=True, advertise=address if is_named and variable.awaited else options.advertise)
     variable.awaited = node._others_among(variable.awaited)
+    node._trust.add_peers(variable.awaited)
     if variable.awaited:
         log.warning("no peer in THRIFTY_PEER answers, so this node runs without them and keeps trying")
     return node, variable
@@ -460,6 +492,12 @@ def _parser(description: str) -> argparse.ArgumentParser:
         "--advertise",
         metavar="ADDRESS",
         help="address of this node (default: the local address that is used to reach PEER, or 127.0.0.1)",
+    )
+    parser.add_argument(
+        "--trust",
+        metavar="CIDR",
+        action="append",
+        help="also accept the hosts of this network without TLS (default: THRIFTY_TRUST, or as the cluster)",
     )
     parser.add_argument("--help", action="help", help="show this help and exit")
     return parser

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from threading import Barrier
 from typing import Any
@@ -18,7 +19,7 @@ from unittest.mock import patch
 
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually
 
-from thrifty_p2p import Network, Node
+from thrifty_p2p import Network, Node, Unavailable
 from thrifty_p2p.gen.diststore import Store
 from thrifty_p2p.gen.locator import Locator
 
@@ -63,6 +64,49 @@ class ServiceTest(Case):
         command = ["sh", "-c", f'python() {{ "$0" "$@"; }}; {line}', sys.executable]
         done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=SOON)
         return (done.stdout + done.stderr).strip()
+
+    def other_host(self) -> list[str]:
+        """Connects a host with the address 198.51.100.2, and returns the words that run a command there."""
+        process, _ = self.spawn("unshare", "--net", "sleep", "infinity")
+        namespace = f"/proc/{process.pid}/ns/net"
+        eventually("the host exists", lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"))
+        there = ["nsenter", f"--net={namespace}"]
+        subprocess.run(f"ip link add wire type veth peer name wire netns {process.pid}".split(), check=True)
+        for host, address in ([], "198.51.100.1/24"), (there, "198.51.100.2/24"):
+            lines = f"link set lo up\naddress add {address} dev wire\nlink set wire up"
+            subprocess.run([*host, "ip", "-batch", "-"], input=lines, text=True, check=True)
+        return there
+
+    def test_a_node_refuses_other_hosts_unless_it_or_its_cluster_trusts_them(self) -> None:
+        there, here = self.other_host(), "198.51.100.1"
+        program = "import sys; from thrifty_p2p import Network; Network(sys.argv[1]).members()"
+
+        def errors(node: str) -> list[str]:
+            commands = [f"{os.environ['PROGRAMS']}/locatekeys", "key", "-h"], [sys.executable, "-c", program]
+            run = partial(subprocess.run, capture_output=True, text=True, timeout=SOON)
+            return [run([*there, *command, node]).stderr for command in commands]
+
+        closed = self.start(bootstrap=True, advertise=here)
+        with self.assertLogs("thrifty_p2p", "WARNING") as logs:
+            for error in errors(closed.name):
+                self.assertIn("--trust 198.51.100.2", error)
+        self.assertEqual(len(logs.output), 1)
+
+        first = self.start(bootstrap=True, advertise=here, trust="198.51.100.0/24")
+        second = self.node("-h", first.name, command="location", at=f"{here}:0")
+        third = self.start(second, advertise=here)
+        for node in first.name, second, third.name:
+            self.assertEqual(errors(node), ["", ""])
+
+    def test_a_program_without_a_peer_does_not_find_the_node_of_another_user(self) -> None:
+        os.seteuid(1001)  # a socket belongs to the user who has created it
+        try:
+            other = self.start(bootstrap=True)
+        finally:
+            os.seteuid(0)
+        self.assertRaisesRegex(Unavailable, "belongs to another user", lambda: Network().members())
+        own = self.start()
+        self.assertEqual((own.known(), set(Network(other.name).members())), ({own.name}, {other.name}))
 
     def test_the_service_of_the_guide_forwards_calls_and_outlives_their_owner(self) -> None:
         for name, text in re.findall(r"```\w+\n# (\S+)\n(.*?)```", SECTION, re.DOTALL):

@@ -8,6 +8,7 @@ import re
 import ssl
 import sys
 import time
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from nodes import GUIDE, SOON, Case, eventually, examples_of
 
 from thrifty_p2p import Conflict, Entry, LockLost, Refused, Store, Tls, Unavailable
 from thrifty_p2p.address import given_peers
+from thrifty_p2p.gen.diststore.ttypes import KeyRange, PairPage
 
 
 class StoreTest(Case):
@@ -158,3 +160,32 @@ class StoreTest(Case):
         cert, key, _ = files("client")
         for distrusting in Tls(cert, key, ca=cert), ssl.create_default_context(cafile=ca):
             self.assertRaisesRegex(Unavailable, "trusted TLS connection", Store, node, tls=distrusting)
+
+    def test_items_show_one_instant_and_start_again_when_a_node_joins(self) -> None:
+        first = self.node("--bootstrap")
+        store = Store(first, text=True)
+        keys, read_page = [f"key{number:02}" for number in range(60)], store._pair_page
+
+        def items_during(change: Callable[[], object]) -> list[tuple[str, str]]:
+            """Lists items of several pages, and makes a change after the first."""
+            store.put_many(dict.fromkeys(keys, "o" * 100_000))
+            changes = [change]
+
+            def read_and_change(wanted: KeyRange) -> PairPage:
+                page = read_page(wanted)
+                while changes:
+                    changes.pop()()
+                return page
+
+            with patch.object(store, "_pair_page", read_and_change):
+                return [(key, value[0]) for key, value in store.items("key")]
+
+        def overwrite() -> None:
+            store.put_many(dict.fromkeys(keys, "n"))
+
+        def overwrite_and_join() -> None:
+            overwrite()
+            self.node("-h", first)
+
+        self.assertEqual(items_during(overwrite), [(key, "o") for key in keys])
+        self.assertEqual(items_during(overwrite_and_join), [(key, "n") for key in keys])

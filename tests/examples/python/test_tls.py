@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import socket
 import ssl
@@ -9,11 +10,13 @@ import subprocess
 import unittest
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import patch
 
 from nodes import SOON, Case, eventually
 
-from thrifty_p2p import RefusalKind, Refused, Store, Tls, Unavailable
+from thrifty_p2p import Network, Node, RefusalKind, Refused, Store, Tls, Unavailable
 from thrifty_p2p._connection import FAILURES, CallFailed, Connection
+from thrifty_p2p._tls import VARIABLES
 
 EXTENSIONS = {
     "ca": "basicConstraints = critical, CA:true",
@@ -42,6 +45,25 @@ class TlsTest(Case):
         return self.node(
             "--bootstrap", "--tls-cert", cert, "--tls-key", key, "--tls-ca", authority, *options, at=at
         )
+
+    def test_a_python_node_serves_only_the_holders_of_a_certificate(self) -> None:
+        self.issue("root", "ca", None)
+        self.issue("other", "ca", None)
+        files, client = self.issue("python", "node", "root"), self.issue("client", "client", "root")
+        with patch.dict(os.environ, zip(VARIABLES, map(str, client))):
+            self.assertRaisesRegex(ValueError, "not valid for a node", Node.start, bootstrap=True, port=0)
+        with (
+            patch.dict(os.environ, zip(VARIABLES, map(str, files))),
+            Node.start(bootstrap=True, port=0) as node,
+        ):
+            rust = self.node("-h", node.name, command="location")
+            with Node.start(rust, port=0) as last:
+                node.wait_for(3, SOON)
+                self.assertEqual(set(Network(node.name, tls=client).members()), {node.name, rust, last.name})
+            stranger = self.issue("stranger", "client", "other")._replace(ca=client.ca)
+            for context in None, stranger.context():
+                with self.assertRaises(FAILURES):
+                    Connection(node.name, context, SOON).stub.ping()
 
     def test_every_call_reports_a_denial_by_its_kind(self) -> None:
         self.issue("root", "ca", None)

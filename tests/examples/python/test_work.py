@@ -45,8 +45,8 @@ class WorkTest(Case):
         first = self.node("--bootstrap", "--tag", "weight=2.5", command="location")
         second, network = self.node("-h", first, "--tag", "weight=1e3", command="location"), Network(first)
         eventually("both are members", lambda: len(network.members()) == 2)
-        command = [f"{os.environ['PROGRAMS']}/locatekeys", "-h", first, "--balanced", "--of", second, *KEYS]
-        own = check_output(command, text=True).splitlines()
+        command = [f"{os.environ['PROGRAMS']}/locatekeys", "-h", first, "--min-nodes", "2", "--balanced"]
+        own = check_output([*command, "--of", second, *KEYS], text=True).splitlines()
         with self.assertLogs("thrifty_p2p", "WARNING"):
             self.assertEqual(network.share_of(KEYS, second, balanced=True), own)
         self.assertEqual(network.balanced(), Rendezvous({first: 2.5, second: 1}))
