@@ -21,6 +21,9 @@ const MARGIN: i64 = 6_000;
 /// only time out again.
 const PAUSE_AFTER_FAILURE: i64 = 500;
 
+/// Missed writes that are at most this far apart form a series, which is resent as a whole. In milliseconds.
+const SERIES_GAP: i64 = 1_000;
+
 /// The longest time that a legacy node takes to hand keys over after a ring change, in milliseconds.
 const HANDOVER: i64 = 10_000;
 
@@ -51,8 +54,8 @@ struct Peer {
     is_alive: bool,
     /// Writes since this time may be missing on the node.
     unsure_since: Option<i64>,
-    /// The time of the first write that the node is known to have missed, until a resend succeeds.
-    failed_since: Option<i64>,
+    /// The times of the first and the last write in the latest series that the node has missed, until a resend succeeds.
+    series: Option<(i64, i64)>,
     /// Counts the events that may have caused missed writes, so that an event during a resend is not lost.
     reasons: u64,
     /// The node is not called until this time.
@@ -153,7 +156,12 @@ impl LagTracker {
     /// Records that a write made at `since` did not reach the legacy node.
     pub fn add(&mut self, peer: &Location, since: i64, now: i64) {
         if let Some(peer) = self.peers.get_mut(peer) {
-            peer.failed_since = Some(peer.failed_since.map_or(since, |first| first.min(since)));
+            peer.series = Some(match peer.series {
+                Some((first, last)) if since - last <= SERIES_GAP => {
+                    (first.min(since), last.max(since))
+                }
+                _ => (since, since),
+            });
             peer.doubt(since);
             peer.miss(now);
         }
@@ -229,7 +237,10 @@ impl LagTracker {
             Some(Lag {
                 peer: at.clone(),
                 since,
-                again_since: peer.failed_since.filter(|failed| *failed > since),
+                again_since: peer
+                    .series
+                    .map(|(first, _)| first)
+                    .filter(|first| *first > since),
                 is_repeat: peer.is_repeat,
                 reasons: peer.reasons,
             })
@@ -252,7 +263,7 @@ impl LagTracker {
         if peer.reasons != doubt.reasons {
             return;
         }
-        peer.failed_since = None;
+        peer.series = None;
         if now < peer.repeat_until {
             peer.is_repeat = true;
             peer.repeat_at = now + REPEAT_INTERVAL;
@@ -270,7 +281,7 @@ impl LagTracker {
             is_alive,
             // For an unresponsive node, the last known sign of life is the time of its membership record.
             unsure_since: Some(if is_alive { now } else { member.incarnation } - NOTICE),
-            failed_since: None,
+            series: None,
             reasons: 0,
             paused_until: 0,
             is_repeat: false,
@@ -369,11 +380,11 @@ mod tests {
     }
 
     #[test]
-    fn all_writes_that_have_failed_are_resent_before_those_in_doubt() {
+    fn the_latest_series_of_missed_writes_is_resent_first() {
         let mut doubts = LagTracker::default();
         let members = [legacy(Status::Alive, NOW)];
         doubts.update(&location(2), &members, &ring(&[1, 2]), NOW);
-        for written_at in [NOW + 5_000, NOW + 5_100] {
+        for written_at in [NOW + 1_000, NOW + 5_000, NOW + 5_100] {
             doubts.add(&location(1), written_at, NOW + 5_200);
         }
         assert_eq!(doubts.open(NOW + 5_200)[0].again_since, Some(NOW + 5_000));
