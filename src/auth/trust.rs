@@ -7,7 +7,7 @@
 //! the origin of that list. An operator thus changes the list at the node that has the option, and a node that joins
 //! with another list does not change what the other members accept.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -16,10 +16,13 @@ use log::warn;
 
 use super::trust_list::TrustList;
 use crate::base::location::Location;
-use crate::sys::{Instant, Mutex, is_own_address};
+use crate::sys::{Instant, Mutex, is_own_address, resolve};
 
 /// The shortest time between two lookups of the peers' names, which any stranger can cause.
 const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the result of a lookup is used. Another host may get the address that a peer has given up.
+const LOOKUP_LIFE: Duration = Duration::from_secs(10);
 
 /// Says whether a member of the cluster has this address.
 pub(crate) type HasMember = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
@@ -29,8 +32,8 @@ pub(crate) type HasMember = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
 pub(crate) struct Trust {
     /// The lock is held only briefly.
     hosts: Mutex<Hosts>,
-    /// When the names of the peers were last looked up. The lock is held during a lookup.
-    looked_up_at: Mutex<Option<Instant>>,
+    /// Held during a lookup of the peers' names, so that there is one at a time.
+    lookup: Mutex<()>,
     /// Set before any port is served. A service without a node has no members.
     pub has_member: OnceLock<HasMember>,
 }
@@ -39,8 +42,11 @@ pub(crate) struct Trust {
 struct Hosts {
     own: Option<Arc<TrustList>>,
     adopted: Option<Arc<TrustList>>,
-    /// The latest addresses of each peer, by the name or the address under which it was given.
-    peers: BTreeMap<String, Vec<IpAddr>>,
+    /// The peers that were given by their addresses, and those that were given by their names.
+    peers: BTreeSet<IpAddr>,
+    names: BTreeSet<String>,
+    /// When the names were last looked up, and the addresses that they had.
+    resolved: Option<(Instant, BTreeSet<IpAddr>)>,
     /// The members of the cluster that the node is joining, which call it before it has their records.
     introduced: BTreeSet<IpAddr>,
 }
@@ -53,7 +59,13 @@ impl Hosts {
     fn contains(&self, host: IpAddr) -> bool {
         self.list().is_some_and(|list| list.contains(host))
             || self.introduced.contains(&host)
-            || self.peers.values().flatten().any(|peer| *peer == host)
+            || self.peers.contains(&host)
+            || (self.resolved_within(LOOKUP_LIFE)).is_some_and(|found| found.contains(&host))
+    }
+
+    fn resolved_within(&self, age: Duration) -> Option<&BTreeSet<IpAddr>> {
+        let (at, addresses) = self.resolved.as_ref()?;
+        (at.elapsed() < age).then_some(addresses)
     }
 }
 
@@ -84,19 +96,14 @@ impl Trust {
         if self.knows(host) {
             return true;
         }
-        let mut looked_up_at = self.looked_up_at.lock();
-        if looked_up_at.is_none_or(|at| at.elapsed() >= LOOKUP_PAUSE) {
-            let names = Vec::from_iter(self.hosts.lock().peers.keys().cloned());
-            for name in names {
-                // A failure of the name server must not lock a peer out.
-                if let Ok(found) = crate::sys::resolve(&name, 0) {
-                    let found = found.iter().map(|socket| socket.ip().to_canonical());
-                    self.hosts.lock().peers.insert(name, found.collect());
-                }
-            }
-            *looked_up_at = Some(Instant::now());
+        let turn = self.lookup.lock();
+        if self.hosts.lock().resolved_within(LOOKUP_PAUSE).is_none() {
+            let names = self.hosts.lock().names.clone();
+            let sockets = names.iter().flat_map(|name| resolve(name, 0)).flatten();
+            let addresses = sockets.map(|socket| socket.ip().to_canonical()).collect();
+            self.hosts.lock().resolved = Some((Instant::now(), addresses));
         }
-        drop(looked_up_at);
+        drop(turn);
         self.knows(host)
     }
 
@@ -104,16 +111,17 @@ impl Trust {
     pub fn add_peers(&self, peers: &[Location]) {
         let mut hosts = self.hosts.lock();
         for peer in peers {
-            let known = hosts.peers.entry(peer.address().to_lowercase());
-            known.or_insert_with(|| Vec::from_iter(peer.ip()));
+            match peer.ip() {
+                Some(address) => hosts.peers.insert(address),
+                None => hosts.names.insert(peer.address().to_lowercase()),
+            };
         }
-        drop(hosts);
-        *self.looked_up_at.lock() = None;
+        hosts.resolved = None;
     }
 
     /// Returns true if a peer was given under this name.
     pub fn has_peer(&self, name: &str) -> bool {
-        self.hosts.lock().peers.contains_key(name)
+        self.hosts.lock().names.contains(name)
     }
 
     /// Trusts these members of the cluster that the node is joining, instead of the previous ones.

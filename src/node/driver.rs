@@ -169,6 +169,7 @@ impl Node {
             Request::PingReq(target) => client.ping_req(target.into()).map(Reply::PingReq),
             Request::GetAll => {
                 let all = client.get_all()?;
+                self.follow_trust_list(peer, client);
                 let locations = all.iter().filter_map(|l| l.try_into().ok());
                 Ok(Reply::All(locations.collect()))
             }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Node;
-use super::calls::CHECK_TIMEOUT;
+use super::calls::{CHECK_TIMEOUT, Peer};
 use crate::auth::TrustList;
 use crate::base::location::Location;
 use crate::locator::{self, TLocatorSyncClient};
@@ -30,6 +30,14 @@ impl Node {
             // A legacy node has no list, and after any other failure the gossip brings it.
             let list = self.call(CHECK_TIMEOUT, peer, |peer| peer.trust_list());
             self.adopt_trust_list(list.ok().as_ref(), peer);
+        }
+    }
+
+    /// Asks a member that sends no gossip for its list, if the adopted one comes from there. That is a Python node.
+    pub(super) fn follow_trust_list(&self, member: &Location, client: &mut Peer) {
+        let adopted = self.trust().adopted();
+        if adopted.is_some_and(|list| list.origin == *member) {
+            self.adopt_trust_list(client.trust_list().ok().as_ref(), member);
         }
     }
 

@@ -191,15 +191,23 @@ class WatchedStream(Stream):
 class Connection:
     """A connection to the node `name`. Only one thread may use it at a time.
 
-    When the connection fails, its methods raise one of the exceptions in `FAILURES`.
+    When the connection fails, its methods raise one of the exceptions in `FAILURES`. It starts at the address
+    `source`, or else at one that the kernel chooses.
     """
 
     def __init__(
-        self, name: str, tls: ssl.SSLContext | None, timeout: float, should_leave: ShouldLeave | None = None
+        self,
+        name: str,
+        tls: ssl.SSLContext | None,
+        timeout: float,
+        should_leave: ShouldLeave | None = None,
+        source: str | None = None,
     ) -> None:
         host, port = split(name)
         started, self._process = now(), os.getpid()
-        plain = socket.create_connection((host, port), min(timeout, CONNECT_TIMEOUT))
+        plain = socket.create_connection(
+            (host, port), min(timeout, CONNECT_TIMEOUT), (source, 0) if source else None
+        )
         if self._process != os.getpid():  # a greenlet lives on in a forked child
             plain.close()
             raise ConnectionAbortedError("the connection belongs to the parent process")

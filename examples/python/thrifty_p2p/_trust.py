@@ -21,6 +21,7 @@ from .gen.locator.ttypes import TrustList
 
 MAX_NETWORKS = 256
 LOOKUP_PAUSE = 1.0  # the shortest time between two lookups of the peers' names, in seconds
+LOOKUP_LIFE = 10.0  # how long the result is used; another host may get the address that a peer has given up
 MAX_LOGGED = 20  # the log names at most so many strangers within LOG_PAUSE seconds, each of them once
 LOG_PAUSE = 60.0
 
@@ -52,13 +53,14 @@ class Trust:
 
     def __init__(self, own: Networks, members: Callable[[], Iterable[str]]) -> None:
         self._networks, self._is_own, self._members = own, bool(own.ranges), members
-        self._peers: dict[str, list[str]] = {}  # the latest addresses of each peer's host
+        self._peers: set[str] = set()  # the names or addresses of their hosts
         self._lookup = threading.Lock()  # held during a lookup
+        self._resolved: set[str] = set()
         self._looked_up_at = float("-inf")
         self._logged: dict[str, float] = {}
 
     def add_peers(self, peers: Iterable[str]) -> None:
-        self._peers = {**self._peers, **{host: resolve(host) for host, _ in map(split, peers)}}
+        self._peers = self._peers | {host for host, _ in map(split, peers)}
 
     def knows(self, host: str) -> bool:
         """Returns true if the host with this address is known to be trusted. Never waits for the network."""
@@ -66,7 +68,8 @@ class Trust:
         return (
             address.is_loopback
             or any(address in network for network in self._networks.ranges)
-            or any(host in addresses for addresses in self._peers.values())
+            or host in self._peers
+            or (host in self._resolved and time.monotonic() < self._looked_up_at + LOOKUP_LIFE)
             or any(split(member)[0] == host for member in self._members())
             # `is_local` can be misled by a host that may bind to any IPv6 address.
             or (is_local(name) if address.version == 4 else own_address([name]) == host)
@@ -76,8 +79,8 @@ class Trust:
         """Works like `knows`, but first looks up the peers, which may have started or moved."""
         with self._lookup:
             if time.monotonic() >= self._looked_up_at + LOOKUP_PAUSE:
-                found = {name: resolve(name) or known for name, known in self._peers.items()}
-                self._peers, self._looked_up_at = {**self._peers, **found}, time.monotonic()
+                self._resolved = {address for name in self._peers for address in resolve(name)}
+                self._looked_up_at = time.monotonic()
         return self.knows(host)
 
     def deny(self, host: str) -> str:

@@ -132,3 +132,15 @@ def own_address(peers: Iterable[str]) -> str:
                 if probe.connect_ex((address, port)) == 0:
                     found.append(str(probe.getsockname()[0]))
     return min(found, key=lambda address: ip_address(address).is_loopback, default="127.0.0.1")
+
+
+def source_for(peer: str, wanted: str) -> str | None:
+    """Returns the local address `wanted` if a call to another host must bind to it in order to start there.
+
+    Only a host with several addresses needs that. A bound connection takes up its port for all destinations.
+    """
+    if ip_address(wanted).is_loopback:
+        return None
+    usual = own_address([peer])
+    is_other = usual != wanted and family_of(usual) == family_of(wanted) and not ip_address(usual).is_loopback
+    return wanted if is_other and is_local(f"{wanted}:1") else None

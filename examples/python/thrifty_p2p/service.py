@@ -53,6 +53,7 @@ from .address import (
     own_address,
     parse,
     resolve,
+    source_for,
     split,
 )
 from .gen.locator import Locator
@@ -81,12 +82,16 @@ class calling:
     retried. Keep the block short, because a legacy node serves only one connection at a time.
     """
 
+    _advertised = "127.0.0.1"  # the address of this process's latest node, by which the members recognize it
+
     def __init__(self, name: str, client: type | None = None, *, timeout: float = TIMEOUT) -> None:
         self._name = name if ":" in name else parse(name)
         self._client, self._timeout = client, timeout
 
     def __enter__(self) -> Any:
-        self._connection = Connection(self._name, context_of_environment(), self._timeout)
+        tls = context_of_environment()
+        source = None if tls else source_for(self._name, calling._advertised)
+        self._connection = Connection(self._name, tls, self._timeout, source=source)
         return self._client(self._connection.protocol) if self._client else self._connection.stub
 
     def __exit__(self, *_: object) -> None:
@@ -141,7 +146,7 @@ class Node:
         networks = given_networks(trust)
         ports = PORTS if port is None else [port]
         server = Server(advertise or own_address(named), ports, Tls.of_environment())
-        node = cls(server.name)
+        node, calling._advertised = cls(server.name), split(server.name)[0]
         node._trust = Trust(Networks(networks, node.name), lambda: [*node.known(), *node._probed])
         node._trust.add_peers(named)
         node._is_searching = not named and not bootstrap

@@ -98,6 +98,24 @@ class ServiceTest(Case):
         for node in first.name, second, third.name:
             self.assertEqual(errors(node), ["", ""])
 
+    def test_a_node_on_a_host_with_several_addresses_calls_from_its_own(self) -> None:
+        there = self.other_host()
+        subprocess.run([*there, "ip", "address", "add", "198.51.100.22/24", "dev", "wire"], check=True)
+        first = self.start(bootstrap=True, advertise="198.51.100.1", trust="198.51.100.22")
+        program = f"from thrifty_p2p import Node; Node.start('{first.name}', advertise='198.51.100.22')"
+        subprocess.run([*there, sys.executable, "-c", program], check=True, timeout=SOON)
+
+    def test_a_rust_node_follows_the_list_of_a_python_node(self) -> None:
+        there, here = self.other_host(), "198.51.100.1"
+        first = self.start(bootstrap=True, advertise=here, trust="198.51.100.0/24")
+        second = self.node("-h", first.name, command="location", at=f"{here}:0")
+        command = [*there, f"{os.environ['PROGRAMS']}/locatekeys", "key", "-h", second]
+        locate = partial(subprocess.run, command, capture_output=True, timeout=SOON)
+        self.assertEqual(locate().returncode, 0)
+        first.close()
+        self.start(second, port=int(first.name.split(":")[1]), advertise=here, trust="127.0.0.1")
+        eventually("the other host is refused", lambda: locate().returncode == 7)
+
     def test_a_program_without_a_peer_does_not_find_the_node_of_another_user(self) -> None:
         os.seteuid(1001)  # a socket belongs to the user who has created it
         try:

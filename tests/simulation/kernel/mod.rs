@@ -235,6 +235,11 @@ pub fn set_name(name: &str, host: Host) {
     state().names.entry(name.into()).or_default().push(host);
 }
 
+/// From now on the name resolves only to this host.
+pub fn move_name(name: &str, host: Host) {
+    state().names.insert(name.into(), vec![host]);
+}
+
 /// Blocks until anybody has sent a call of that Thrift method, and returns from which host to which.
 /// The call has not arrived then, and its sender has done nothing since.
 pub fn wait_for_call(method: &'static str, timeout: Duration) -> Option<(Host, Host)> {

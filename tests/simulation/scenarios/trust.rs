@@ -118,9 +118,23 @@ fn a_peer_is_accepted_at_the_address_that_its_name_has_now() {
         cluster.settle();
         cluster.leave(2);
         assert!(!accepts(1, 3));
-        kernel::set_name("second", 3);
+        kernel::move_name("second", 3);
         cluster.start_with(3, "-h first,second");
         cluster.settle();
+    });
+}
+
+#[test]
+fn the_former_address_of_a_peer_that_is_no_member_is_refused() {
+    simulate(1, || {
+        let mut cluster = closed(&trust(&[kernel::host()]));
+        kernel::set_name("other", OTHER);
+        cluster.start_with(1, &(peers(&[1]) + ",other"));
+        sleep(ms(1_000));
+        assert!(accepts(1, OTHER));
+        kernel::move_name("other", 8);
+        sleep(ms(10_000));
+        assert!(!accepts(1, OTHER) && accepts(1, 8));
     });
 }
 
