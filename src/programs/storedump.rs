@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use clap::{Parser, ValueEnum};
 use log::warn;
 
-use self::output::{Spool, replace};
+use self::output::{FailureMark, Spool, replace};
 use crate::base::error::Error;
 use crate::client::bulk::dump::{DumpFormat, Source, dump_as, is_empty_dump};
 use crate::client::bulk::progress::Progress;
@@ -140,6 +140,8 @@ fn run(options: &Options) -> Result<(), Error> {
     if begins_command {
         cli::print(&[redis_commands::BEGIN.as_bytes()])?;
     }
+    let failure_mark =
+        (file.is_none() && (needs_mark || has_markers)).then(|| FailureMark::new(format));
 
     let connection = connect(options)?;
     let source = match &connection {
@@ -167,14 +169,19 @@ fn run(options: &Options) -> Result<(), Error> {
         return progress.shown_while(|| replace(path, &dump));
     }
 
-    let mut stream: Box<dyn Write> = match file {
-        None => Box::new(cli::stdout()?),
-        Some(path) => {
-            let failed = |e| Error::Usage(format!("cannot write {}: {e}", path.display()));
-            Box::new(OpenOptions::new().write(true).open(path).map_err(failed)?)
-        }
+    let open = |path: &Path| {
+        let failed = |e| Error::Usage(format!("cannot write {}: {e}", path.display()));
+        OpenOptions::new().write(true).open(path).map_err(failed)
     };
+    let device = file.map(open).transpose()?;
     let mut spool = progress.shown_while(|| Spool::fill(&dump))?;
+    if let Some(mark) = failure_mark {
+        mark.cancel();
+    }
+    let mut stream: Box<dyn Write> = match device {
+        None => Box::new(cli::stdout()?),
+        Some(device) => Box::new(device),
+    };
     if begins_command {
         stream
             .write_all(redis_commands::END.as_bytes())

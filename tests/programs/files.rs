@@ -207,6 +207,16 @@ fn a_plain_dump_is_refused_if_it_is_cut_off_but_not_if_it_is_sorted() {
 }
 
 #[test]
+fn a_failed_dump_does_not_load_as_an_empty_one() {
+    let shell = Shell::new();
+    for options in ["", "--end --format json"] {
+        let line = format!("storedump -h 127.0.0.1:1 {options} | storeload");
+        shell.says(2, &line, "truncated after 0 pairs");
+    }
+    shell.says(0, "storedump | storeload", "the input is empty");
+}
+
+#[test]
 fn a_value_is_literal_after_two_hyphens_and_an_unknown_option_is_an_error() {
     let shell = Shell::new();
     shell.write("notes", "the file");

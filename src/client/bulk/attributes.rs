@@ -47,8 +47,8 @@ const ATTRIBUTES: [(Attribute, &str, &str); 4] = [
     (
         Attribute::ExpiresAt,
         "expires_at",
-        "a future time, in milliseconds since 1970 or like 2030-01-31T12:00:00Z (for seconds, or to skip expired \
-         rows, give --expiry-unit)",
+        "a future time, in milliseconds since 1970 or with its time zone as in 2030-01-31T12:00:00Z (for seconds, or \
+         to skip expired rows, give --expiry-unit)",
     ),
 ];
 

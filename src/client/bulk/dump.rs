@@ -43,6 +43,10 @@ impl DumpFormat {
         matches!(self, DumpFormat::Redis | DumpFormat::RedisEval)
     }
 
+    pub fn begin_marker(self) -> String {
+        Mark::Begin.line(self == DumpFormat::Json)
+    }
+
     /// Returns the text that precedes the first pair.
     pub(super) fn header(self) -> String {
         match self {

@@ -227,6 +227,9 @@ impl<'a> Writes<'a> {
         if self.bad > 0 {
             warn!("skipped {}", counted(self.bad, "bad line"));
         }
+        if self.pairs.is_empty {
+            warn!("the input is empty");
+        }
         if self.pairs.empty > 0 {
             warn!(
                 "skipped {} without a key-value pair",

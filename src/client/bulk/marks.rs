@@ -73,6 +73,8 @@ pub(super) struct Tally {
     before_marker: u64,
     /// True if a begin marker has been read and its end marker has not.
     awaits_end: bool,
+    /// The number of rows between markers, which no count includes.
+    enclosed: u64,
     /// The sum of the counts so far. They are compared only at the end, so that a dump may be sorted.
     pub promised: u64,
 }
@@ -87,7 +89,8 @@ impl Tally {
     pub fn check(&mut self, mark: Option<Mark>) -> Result<(), String> {
         let rows = self.rows - replace(&mut self.before_marker, self.rows);
         let awaited_end = replace(&mut self.awaits_end, mark == Some(Mark::Begin));
-        let found = counted(rows, "pair");
+        self.enclosed += if awaited_end { rows } else { 0 };
+        let (found, counted_rows) = (counted(rows, "pair"), self.rows - self.enclosed);
         match mark {
             Some(Mark::End(pairs)) if pairs != rows => Err(format!(
                 "the dump contains {found}, but its end marker says that it should contain {pairs}"
@@ -95,9 +98,9 @@ impl Tally {
             Some(Mark::Begin) | None if awaited_end => Err(format!(
                 "the dump was truncated after {found}: its end marker is missing"
             )),
-            None if self.rows < self.promised => Err(format!(
-                "the dump was truncated after {} of its {} pairs; if you filter its lines, use storedump --no-end",
-                self.rows,
+            None if counted_rows < self.promised => Err(format!(
+                "the dump was truncated after {counted_rows} of its {} pairs; if you filter its lines, use storedump \
+                 --no-end",
                 take(&mut self.promised)
             )),
             _ => Ok(()),

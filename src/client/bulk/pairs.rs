@@ -34,6 +34,8 @@ pub(crate) struct Pairs<'a> {
     pub empty: u64,
     /// The key on the last line, if that line does not end with a newline and so may have been truncated.
     pub unterminated: Option<Vec<u8>>,
+    /// True if the file has ended before its first line.
+    pub is_empty: bool,
 }
 
 impl<'a> Pairs<'a> {
@@ -71,6 +73,7 @@ impl<'a> Pairs<'a> {
             description,
             empty: 0,
             unterminated: None,
+            is_empty: false,
         })
     }
 
@@ -94,6 +97,7 @@ impl<'a> Pairs<'a> {
         loop {
             self.line = self.lines.number + 1;
             if !self.lines.advance().map_err(unreadable)? {
+                self.is_empty |= self.line == 1;
                 return Ok(self.tally.check(None).err().map(Err));
             }
             check_format(&self.lines.text).map_err(Error::Usage)?;
@@ -193,7 +197,10 @@ fn parser_of(
     }
     let origin = match (options.format, options.has_header) {
         (Some(Format::Tsv), Some(false)) => Origin::Dump,
-        _ => Origin::of(sample),
+        (_, has_header) => match Origin::of(sample) {
+            Origin::ShortDump if has_header == Some(true) => Origin::Other,
+            origin => origin,
+        },
     };
     let may_be_json =
         options.format.is_none() && options.separator.is_none() && origin == Origin::Other;

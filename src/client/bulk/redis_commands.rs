@@ -31,8 +31,8 @@ const IN_DATABASE: &[u8] =
 const SUBCOMMAND_IN_DATABASE: &[u8] =
     b"redis.call('SELECT',ARGV[1]) redis.call(ARGV[2],ARGV[3],KEYS[1],unpack(ARGV,4))";
 
-/// The name under which a key is built before it is copied.
-const SCRATCH: &[u8] = b"storedump:k7q2x9vw4m";
+/// The prefix of the names under which keys are built. Each key has its own, because several pipes may run at once.
+const SCRATCH: &[u8] = b"storedump-k7q2x9vw4m/";
 
 /// A pair that Redis cannot hold: a damaged collection, a value of a later release, or a key in no database.
 pub(super) struct Untranslatable;
@@ -81,11 +81,12 @@ impl Commands {
                 append(&[&eval, &name[..], arguments].concat(), output);
             });
         }
-        let written = write_value(value, expires_at, plainly(SCRATCH, output));
+        let scratch = &[SCRATCH, number, b"/", key].concat();
+        let written = write_value(value, expires_at, plainly(scratch, output));
         if written.is_ok() {
-            append(&[b"COPY", SCRATCH, key, b"DB", number, b"REPLACE"], output);
+            append(&[b"COPY", scratch, key, b"DB", number, b"REPLACE"], output);
         }
-        append(&[b"DEL", SCRATCH], output);
+        append(&[b"DEL", scratch], output);
         written
     }
 }

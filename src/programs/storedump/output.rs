@@ -1,15 +1,17 @@
 //! Where a dump goes. No reader sees it before it is complete, because it may have to start again.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Seek, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Seek, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use nix::errno::Errno;
 use tempfile::SpooledTempFile;
 
 use crate::base::error::Error;
-use crate::client::bulk::dump::Dumped;
+use crate::client::bulk::dump::{DumpFormat, Dumped};
 use crate::client::bulk::tsv;
 use crate::client::snapshot::restarting;
 use crate::programs::cli;
@@ -20,6 +22,31 @@ const MAX_IN_MEMORY: usize = 64 * 1024 * 1024;
 
 /// Makes one attempt to write the whole dump.
 pub(super) type Dump<'a> = &'a dyn Fn(&mut dyn Write) -> Result<Dumped, Error>;
+
+/// Prints the begin marker when it is dropped or the process is interrupted. Without that, a failed dump on stdout
+/// would look like one of an empty store.
+pub(super) struct FailureMark {
+    is_needed: Arc<AtomicBool>,
+    _undo: cli::Undo,
+}
+
+impl FailureMark {
+    pub fn new(format: DumpFormat) -> FailureMark {
+        let is_needed = Arc::new(AtomicBool::new(!io::stdout().is_terminal()));
+        let flag = is_needed.clone();
+        let _undo = cli::undo_at_end(move || {
+            if flag.load(SeqCst) {
+                // The command has failed already.
+                let _ = cli::print(&[format.begin_marker().as_bytes()]);
+            }
+        });
+        FailureMark { is_needed, _undo }
+    }
+
+    pub fn cancel(self) {
+        self.is_needed.store(false, SeqCst);
+    }
+}
 
 /// A complete dump that waits to be sent to a stream.
 pub(super) struct Spool {

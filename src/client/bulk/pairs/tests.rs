@@ -82,7 +82,6 @@ fn quotes_and_backslashes_mean_what_the_file_shows() {
         ("key,value\na, C:\\temp \n", "a= C:\\temp "),
         ("a\tC:\\Users\\tom\n", "a=C:\\Users\\tom"),
         ("a\t\"x, y\"\n", "a=\"x, y\""),
-        ("a\tC:\\\\temp\\n\n", "a=C:\\temp\n"),
         ("key\tvalue\n", "key=value"),
         ("{\"key\":1}\t2\n", "{\"key\":1}=2"),
         (
@@ -108,13 +107,19 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
             "line 1: a backslash is ambiguous here: use --format tsv",
         ),
         (b"a\tD:\\reports\\new\n", "--format plain-tsv"),
-        (b"a\tC:\\x64\n", "--format plain-tsv"),
+        (b"bin\tD:\\x86\\release\n", "--format plain-tsv"),
+        (b"cfg\t{\"path\":\"C:\\\\temp\"}\n", "--format plain-tsv"),
+        (
+            b"# storedump: begin\na\t1\n# storedump: end of 1 pairs\nb\t2\tpairs=2\n",
+            "truncated after 1 of its 2 pairs",
+        ),
         (b"a\t\\\\nas\\temp\n", "--format plain-tsv"),
         (b"CORP\\tom\tsales\n", "--format plain-tsv"),
         (b"a\tC:\\Users\nb\tC:\\temp\n", "line 2: a backslash"),
         (b"name,title\ncolour,red\n", "line 1 may be a header"),
         (b"name\tcity\nAda\tRome\n", "line 1 may be a header"),
         (b"a, 1\nb, 2\n", "use --trim"),
+        (b"key, value\na,\"1,5\"\nb, 2\n", "use --trim"),
         (b"a\t1", "may be the beginning of a truncated dump"),
         (b"a\tcaf\xe9\n", "--encoding"),
         (b"a\0\t\0b\0\n\0", "--encoding for UTF-16"),
@@ -177,6 +182,25 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
         let error = read(file, &ReadOptions::default()).expect_err(cause);
         assert!(error.contains(cause), "{}: {error}", file.escape_ascii());
     }
+}
+
+#[test]
+fn a_header_that_is_announced_leaves_no_other_doubt_unmentioned() {
+    let options = ReadOptions {
+        has_header: Some(true),
+        ..ReadOptions::default()
+    };
+    for (file, cause) in [
+        ("# id,name\na,x\nb,y\n", "line 1 may be a title"),
+        ("id,\na,1\nb,2\n", "line 1 may be a title"),
+        ("key\tvalue\na\t\"x\"\n", "a quote is ambiguous"),
+        ("key\tvalue\nb\t\"x\"\n", "a quote is ambiguous"),
+    ] {
+        let error = read(file.as_bytes(), &options).expect_err(file);
+        assert!(error.contains(cause), "{error}");
+    }
+    let titled = read(&b"Report,\nid,name\na,1\n"[..], &options);
+    assert_eq!(titled.unwrap().len(), 1);
 }
 
 #[test]

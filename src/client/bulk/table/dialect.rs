@@ -59,9 +59,11 @@ impl Dialect {
                 .check_quotes(row)
                 .map_err(|why| format!("line {}: {why}", row.line))?;
         }
-        let mut full = rows.iter().filter(|row| row.filled() > 1).peekable();
-        let is_spaced = full.peek().is_some()
-            && full.all(|row| !row.is_quoted(1) && row.field(1).starts_with(b" "));
+        let mut bare = rows
+            .iter()
+            .filter(|row| row.filled() > 1 && !row.is_quoted(1))
+            .peekable();
+        let is_spaced = bare.peek().is_some() && bare.all(|row| row.field(1).starts_with(b" "));
         if is_spaced && separator != b'\t' && options.separator.is_none() {
             let (name, separator) = (name_of(separator), char::from(separator));
             return Err(format!(

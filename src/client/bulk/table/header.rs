@@ -38,8 +38,9 @@ pub(super) fn split<'a>(
     let header = match (options.has_header, first) {
         (Some(false), _) | (_, None) => None,
         _ if !names.is_empty() => top.iter().position(has_names).or(first),
-        (Some(true), _) => first,
-        _ if options.rest_as_json => first,
+        (has_header, Some(at)) if has_header.is_some() || options.rest_as_json => {
+            check_header(top, at).map(|()| first)?
+        }
         _ if origin == Origin::Dump => None,
         // A wide table is refused unless its columns are chosen, and the message then lists their names.
         (_, Some(at))
@@ -55,6 +56,23 @@ pub(super) fn split<'a>(
 
 pub(super) fn names_key_and_value(row: &Row) -> bool {
     !row.named("key").is_empty() && !row.named("value").is_empty()
+}
+
+/// Fails if the row before the header `at` may be the real one, as `# id,name` or `id,` is above `a,1`.
+fn check_header(top: &[Row], at: usize) -> Result<(), String> {
+    match &top[..=at] {
+        [.., above, row]
+            if above.len() == row.len()
+                && (above.filled() > 1 || row.has_digit())
+                && above.filled() > 0 =>
+        {
+            Err(format!(
+                "line {0} may be a title (use --skip-lines {0}) or the header (name every column, without a `#`)",
+                above.line
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Fails if the `top` rows of a table may begin with a title or a header. `at` is the first row with two fields.

@@ -35,15 +35,7 @@ impl Origin {
         {
             return Origin::Other;
         }
-        // `C:\temp` and `\\nas` consist of escapes by accident. Those for any other byte are no accident.
-        let is_escaped = |field: &[u8]| {
-            let mut escaped = Vec::new();
-            tsv::escape(field, &mut escaped);
-            field.iter().skip(1).any(|byte| *byte == b'\\')
-                || escaped.windows(2).any(|two| two == b"\\x")
-        };
-        let shows_dump = |(key, value, _): &tsv::Pair<'_>| is_escaped(key) || is_escaped(value);
-        if pairs.len() >= CERTAIN || pairs.iter().any(shows_dump) {
+        if pairs.len() >= CERTAIN {
             Origin::Dump
         } else {
             Origin::ShortDump
