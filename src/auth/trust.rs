@@ -36,6 +36,8 @@ pub(crate) struct Trust {
     lookup: Mutex<()>,
     /// Set before any port is served. A service without a node has no members.
     pub has_member: OnceLock<HasMember>,
+    /// The first host that the Thrift port has turned away.
+    pub first_stranger: OnceLock<IpAddr>,
 }
 
 #[derive(Default)]
@@ -49,6 +51,8 @@ struct Hosts {
     resolved: Option<(Instant, BTreeSet<IpAddr>)>,
     /// The members of the cluster that the node is joining, which call it before it has their records.
     introduced: BTreeSet<IpAddr>,
+    /// The nodes that a store counts on while they are away. After a restart, the node has no records of them.
+    voters: BTreeSet<IpAddr>,
 }
 
 impl Hosts {
@@ -59,6 +63,7 @@ impl Hosts {
     fn contains(&self, host: IpAddr) -> bool {
         self.list().is_some_and(|list| list.contains(host))
             || self.introduced.contains(&host)
+            || self.voters.contains(&host)
             || self.peers.contains(&host)
             || (self.resolved_within(LOOKUP_LIFE)).is_some_and(|found| found.contains(&host))
     }
@@ -127,6 +132,11 @@ impl Trust {
     /// Trusts these members of the cluster that the node is joining, instead of the previous ones.
     pub fn introduce(&self, members: &[Location]) {
         self.hosts.lock().introduced = members.iter().filter_map(Location::ip).collect();
+    }
+
+    /// Trusts these voters of the store, instead of the previous ones.
+    pub fn set_voters<'a>(&self, voters: impl Iterator<Item = &'a Location>) {
+        self.hosts.lock().voters = voters.filter_map(Location::ip).collect();
     }
 
     /// Returns the list that is in force.

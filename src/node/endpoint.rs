@@ -156,6 +156,8 @@ impl Endpoint {
         let trusted = TrustList::configured(&options.trust, &location)?;
         if identity.is_none() && !listen.iter().all(IpAddr::is_loopback) {
             log_who_is_trusted(trusted.as_ref());
+        } else if identity.is_some() && trusted.is_some() {
+            warn!("--trust has no effect, because with TLS only the certificates count");
         }
         let gate = Gate {
             trust: Trust::new(trusted),
@@ -237,7 +239,7 @@ impl Endpoint {
         {
             info!(
                 "only this host can join this node; for other hosts, restart it with an address, as in \
-                 --advertise {address}, and name them with --trust"
+                 --advertise {address}"
             );
         }
     }
@@ -323,7 +325,7 @@ fn log_who_is_trusted(list: Option<&TrustList>) {
             list.names().join(", ")
         ),
         None => info!(
-            "other hosts are refused unless they are peers or members; let them in with --trust"
+            "other hosts are refused unless they are peers, members or trusted by the cluster; let them in with --trust"
         ),
     }
 }

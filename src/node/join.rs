@@ -77,6 +77,9 @@ impl Node {
             None => self.wait_for_caller()?,
             peer => peer,
         };
+        if peer.is_none() && peers.is_empty() {
+            self.check_no_stranger_has_called()?;
+        }
         if let Some(peer) = &peer {
             may_join(peer)?;
             self.check_certificates(slice::from_ref(peer))?;
@@ -195,6 +198,20 @@ impl Node {
             if self.endpoint().shutdown().wait_for(RETRY) {
                 return Err(interrupted());
             }
+        }
+    }
+
+    /// Fails if the node has waited for callers and refused one, because it would then start a second cluster.
+    fn check_no_stranger_has_called(&self) -> Result<(), Error> {
+        let state = self.shared.state.lock();
+        match self.trust().first_stranger.get() {
+            Some(host) if state.expects_callers && !state.is_returning => {
+                Err(Error::Usage(format!(
+                    "{host} has called and was refused, but may belong to a cluster that this node has been in: join that \
+                 with -h {host}, let the host in with --trust {host}, or start a new cluster with --bootstrap"
+                )))
+            }
+            _ => Ok(()),
         }
     }
 

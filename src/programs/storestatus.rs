@@ -261,7 +261,7 @@ impl Options {
                     status.verdict()
                 }
                 // Keep waiting even if the peer's name does not resolve, since its container may not run yet.
-                Err(e) if self.wait && e.is_unreachable() => e.to_string(),
+                Err(e) if self.wait && e.is_unreachable() && !e.is_untrusted() => e.to_string(),
                 Err(e) => return Err(e),
             };
             cli::keeps_waiting(seen);

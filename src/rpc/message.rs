@@ -204,9 +204,10 @@ impl MessageReader {
                 self.check_deadline()?;
                 // Clients do not use `next_message`, so check the first bytes of a reply here.
                 if self.bytes_read == 0 {
-                    let first = self.reader.fill()?;
-                    other_protocol::check(first)?;
-                    strangers::check(first)?;
+                    other_protocol::check(self.reader.fill()?)?;
+                    while strangers::check(self.reader.buffer())? && self.reader.read_more()? > 0 {
+                        self.check_deadline()?;
+                    }
                 }
             }
             match self.reader.read(buffer) {

@@ -25,6 +25,9 @@ const MAX_THREADS: usize = 16;
 /// How long a stranger has to read the refusal.
 const LINGER: Duration = Duration::from_secs(1);
 
+/// The most bytes in the reason of a refusal.
+const MAX_REASON: usize = 1024;
+
 /// The header of the refusal: an exception for `service_types`, with the sequence number 1.
 const HEADER: &[u8] = b"\x80\x01\0\x03\0\0\0\x0dservice_types\0\0\0\x01";
 
@@ -56,6 +59,8 @@ impl<F: Fn(TcpStream, SocketAddr) + Send + Sync + 'static> Doorkeeper<F> {
     }
 
     fn refuse(&self, tcp: &TcpStream, peer: SocketAddr) {
+        let first = &self.gate.trust.first_stranger;
+        first.get_or_init(|| peer.ip().to_canonical());
         let denial = self.gate.deny_stranger(peer.ip(), "Thrift");
         // The connection is closed in any case.
         let _ = send_now(tcp, &refusal(denial.reason()));
@@ -71,22 +76,22 @@ fn refusal(reason: &str) -> Vec<u8> {
     message
 }
 
-/// Checks the first bytes of a reply.
+/// Checks the first bytes of a reply, and returns true if it takes more of them to tell.
 ///
 /// # Errors
 /// Fails with the node's reason if they are the refusal of a stranger.
-pub(super) fn check(reply: &[u8]) -> io::Result<()> {
+pub(super) fn check(reply: &[u8]) -> io::Result<bool> {
     let Some(body) = reply.strip_prefix(HEADER) else {
-        return Ok(());
+        return Ok(!reply.is_empty() && HEADER.starts_with(reply));
     };
-    let limits = thrift::TConfiguration::builder().max_string_size(Some(reply.len()));
+    let limits = thrift::TConfiguration::builder().max_string_size(Some(MAX_REASON));
     let limits = limits.build().expect("the limits are consistent");
     let mut input = TBinaryInputProtocol::with_config(body, true, limits);
     match thrift::Error::read_application_error_from_in_protocol(&mut input) {
         Ok(error) if error.message.starts_with(ACCESS_DENIED) => {
             Err(io::Error::other(error.message))
         }
-        _ => Ok(()),
+        read => Ok(matches!(read, Err(thrift::Error::Transport(_)))),
     }
 }
 
@@ -98,6 +103,12 @@ mod tests {
     fn only_a_denial_is_taken_for_the_refusal_of_a_stranger() {
         let reason = "access denied: no";
         assert_eq!(check(&refusal(reason)).unwrap_err().to_string(), reason);
-        assert!(check(&refusal("another failure")).is_ok());
+        assert!(!check(&refusal("another failure")).unwrap());
+    }
+
+    #[test]
+    fn a_refusal_that_arrives_in_pieces_is_awaited() {
+        let whole = refusal("access denied: no");
+        assert!((1..whole.len()).all(|length| check(&whole[..length]).unwrap()));
     }
 }

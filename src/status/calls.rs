@@ -34,12 +34,8 @@ pub(super) fn other_versions(
     peer: &Location,
     members: &[Location],
 ) -> Vec<Location> {
-    // Most of these members are dead, and would hold up the status for the usual timeouts.
-    let timeouts = Timeouts::of_millis(500, 500);
     let protocol_of = |node: &Location| {
-        let gossip = dialer
-            .call_with_timeouts(timeouts, StoreSyncClient::new, node, |it| it.members())
-            .ok()?;
+        let gossip = glance(dialer, node, |it| it.members()).ok()?;
         gossip
             .network?
             .starts_with(SERVICE)
@@ -56,6 +52,20 @@ pub(super) fn other_versions(
     )
 }
 
+/// Calls a member that is probably dead, and would hold up the command for the usual timeouts.
+pub(super) fn glance<T>(
+    dialer: &Dialer,
+    member: &Location,
+    body: impl FnOnce(&mut StoreSyncClient<Input, Output>) -> thrift::Result<T>,
+) -> Result<T, Error> {
+    dialer.call_with_timeouts(
+        Timeouts::of_millis(500, 500),
+        StoreSyncClient::new,
+        member,
+        body,
+    )
+}
+
 /// Logs a warning if `peer` reaches any of the `silent` members, which have not answered this host. Their state
 /// then says nothing about the cluster. Returns true if it has warned.
 pub(crate) fn warn_if_hidden(dialer: &Dialer, peer: &Location, silent: &[Location]) -> bool {
@@ -68,8 +78,8 @@ pub(crate) fn warn_if_hidden(dialer: &Dialer, peer: &Location, silent: &[Locatio
     if count > 0 {
         warn!(
             "{peer} reaches {} that this host cannot reach, so \"no answer\" does not mean that a node is down. \
-             This happens behind a forwarded port, a load balancer or a firewall. To see the state of all \
-             nodes, run this command on one of their hosts, or open a node's --http page",
+             This happens behind a forwarded port, a load balancer or a firewall, or if they do not trust this \
+             host. To see the state of all nodes, run this command on one of their hosts, or open a node's --http page",
             counted(count, "node")
         );
     }

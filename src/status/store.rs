@@ -22,7 +22,7 @@ use crate::protocol::limits::COUNTED;
 use crate::protocol::placement::{zone_of, zones};
 use crate::protocol::types::unix_millis;
 use crate::rpc::dialer::Dialer;
-use crate::status::calls::{PARALLEL, call, other_versions};
+use crate::status::calls::{PARALLEL, call, glance, other_versions};
 use crate::sys::{Instant, thread};
 
 /// The pause between the two queries that measure the speed of a rebalance.
@@ -117,6 +117,14 @@ impl StoreStatus {
         if !other_versions(dialer, peer, slice::from_ref(gone)).is_empty() {
             return Err(Error::Usage(format!(
                 "cannot declare {gone} gone, because it is running another version; {UPGRADE_ADVICE}"
+            )));
+        }
+        // It may be serving, and only seem to be down because it refuses the others too.
+        if let Err(e) = glance(dialer, gone, |node| node.get_all())
+            && e.is_untrusted()
+        {
+            return Err(Error::Usage(format!(
+                "cannot declare {gone} gone, because it is running: {e}"
             )));
         }
         let deadline = Instant::now() + SUSPICION_TIMEOUT;

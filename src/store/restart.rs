@@ -349,6 +349,15 @@ impl Restart {
         }
     }
 
+    /// Saves a change of the adopted list of trusted networks. That must not wait for the next rebalance, or a restart
+    /// could bring back a list that the operator has revoked.
+    pub fn save_trust(&self) {
+        if let (Some(directory), Some(list)) = (&self.directory, self.view.node.trust().adopted()) {
+            let saved = directory.node_file().update_trust(list);
+            self.view.check_saved(directory.path(), saved);
+        }
+    }
+
     /// Loads all recovered entries into the table.
     fn reload_all(&self) -> Result<(), Error> {
         // A pending write with the same version must stay pending.

@@ -114,6 +114,7 @@ fn move_keys(store: &Store) {
         if has_unsaved_members {
             view.save_lineage();
         }
+        store.restart.save_trust();
         store.guard.log_wait(&mut logged_wait);
         if store.restart.recover_step() || store.vetting.step() {
             continue;

@@ -109,6 +109,30 @@ fn another_host_gets_only_the_health_checks_and_is_told_what_to_add() {
 }
 
 #[test]
+fn a_node_that_refuses_this_host_is_neither_awaited_nor_declared_gone() {
+    let Some([near, far]) = two_hosts() else {
+        return;
+    };
+    let _nodes = [(&near, NEAR), (&far, FAR)].map(|(host, own)| {
+        start(
+            host,
+            "storeserver",
+            &format!("--bootstrap -p 9900 --advertise {own}"),
+        )
+    });
+    assert_eq!(
+        run(&far, "storestatus", &format!("-h {NEAR} --wait")).0,
+        Some(7)
+    );
+    let (status, why) = run(
+        &far,
+        "storestatus",
+        &format!("-h {FAR} --declare-gone {NEAR}:9900"),
+    );
+    assert!(status == Some(2) && why.contains("it is running"), "{why}");
+}
+
+#[test]
 fn with_tls_a_certificate_counts_and_an_address_does_not() {
     let Some([near, far]) = dual_hosts() else {
         return;

@@ -59,6 +59,10 @@ class CallFailed(Exception):
         self.is_final = is_final
         self.was_connected = True  # false if no connection could be opened
 
+    @property
+    def is_untrusted(self) -> bool:
+        return UNTRUSTED in str(self)
+
     @staticmethod
     def of(node: str, cause: Exception) -> CallFailed:
         """Converts one of the exceptions in `FAILURES` into a `CallFailed` that explains it."""

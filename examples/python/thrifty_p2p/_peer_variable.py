@@ -11,7 +11,7 @@ import time
 from contextlib import closing
 
 from ._connection import CONNECT_TIMEOUT, FAILURES, UNTRUSTED, Connection, is_untrusted
-from ._errors import Unavailable
+from ._errors import RefusalKind, Refused
 from ._parallel import at_each
 from ._peers import pause
 from ._server import log
@@ -50,7 +50,9 @@ class PeerVariable:
                 return peer
         for peer, found in answers.items():
             if found.startswith(UNTRUSTED):
-                raise Unavailable(f"cannot connect to {peer} (from THRIFTY_PEER): {found}")
+                raise Refused(
+                    f"cannot connect to {peer} (from THRIFTY_PEER): {found}", kind=RefusalKind.DENIED
+                )
         others = " and a ".join(sorted(set(answers.values())))
         log.warning("THRIFTY_PEER names a %s, which this node cannot join; name its peers with -h", others)
         return None

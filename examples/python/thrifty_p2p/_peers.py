@@ -27,7 +27,7 @@ from ._background import Background
 from ._cancellation import cancellable, current_scope, is_from_signal
 from ._connection import FAILURES, CallFailed, Connection, ShouldLeave, is_denial, is_untrusted, now
 from ._discovery import is_of_other_user
-from ._errors import RefusalKind, Refused, Unavailable, refusal_kind
+from ._errors import Error, RefusalKind, Refused, Unavailable, refusal_kind
 from ._liveness import Liveness
 from ._pool import Pool
 from ._tls import Renewing, Tls
@@ -50,6 +50,14 @@ T = TypeVar("T")
 def pause() -> None:
     # The global generator of `random` belongs to the application, which may have seeded it.
     time.sleep(PAUSE * random.SystemRandom().uniform(0.5, 1.5))
+
+
+def failure_of_all(failures: list[CallFailed], intro: str = "") -> Error:
+    """Returns the error for a call that has failed at every node."""
+    message = intro + "; ".join(map(str, failures[:5]))
+    if failures and all(failure.is_untrusted for failure in failures):
+        return Refused(message, kind=RefusalKind.DENIED)
+    return Unavailable(message)
 
 
 def find_peer(tls: ssl.SSLContext | None, is_wanted: Callable[[list[str]], bool]) -> str:
@@ -298,7 +306,7 @@ class Peers:
                 if now() > deadline + wait:
                     break
             if now() > deadline + wait or all(failure.is_final for failure in failures.values()):
-                raise Unavailable("; ".join(map(str, list(failures.values())[:5])))
+                raise failure_of_all(list(failures.values()))
             pause()
 
     def learn(self, question: Callable[[Connection], tuple[str, Iterable[str], T]], deadline: float) -> T:

@@ -25,6 +25,8 @@ from .address import family_of
 MAX_CONNECTIONS = 512  # above this limit, the oldest connection is closed
 IDLE_TIMEOUT = 600.0  # seconds
 HANDSHAKE_TIMEOUT = 10.0
+TLS_HANDSHAKE = b"\x16"  # the first byte that a client sends
+TLS_ALERT = b"\x15\x03\x03\x00\x02\x02\x32"  # fatal: decode_error
 MAX_STRANGERS = 16  # how many unknown hosts have a thread at a time; any more are refused without one
 LINGER = 1.0  # how long a stranger has to read the refusal
 STOP_CHECK = 0.1  # how often the listening thread checks for a stop request, in seconds
@@ -116,8 +118,7 @@ class Server:
         protocol = TBinaryProtocol(TBufferedTransport(Stream(connection)), string_length_limit=MAX_VALUE)
         try:
             if isinstance(connection, ssl.SSLSocket):
-                connection.settimeout(HANDSHAKE_TIMEOUT)
-                connection.do_handshake()
+                _shake_hands(connection)
             connection.settimeout(IDLE_TIMEOUT)
             while True:
                 processor.process(protocol, protocol)
@@ -126,6 +127,16 @@ class Server:
         finally:
             self._end([connection])
             connection.close()
+
+
+def _shake_hands(connection: ssl.SSLSocket) -> None:
+    connection.settimeout(HANDSHAKE_TIMEOUT)
+    if socket.socket.recv(connection, 1, socket.MSG_PEEK) != TLS_HANDSHAKE:
+        # OpenSSL would just hang up. The alert tells a client without TLS what it lacks.
+        socket.socket.recv(connection, BUFFER)
+        socket.socket.send(connection, TLS_ALERT)
+        raise ConnectionError("the client does not use TLS")
+    connection.do_handshake()
 
 
 def _refuse(connection: socket.socket, reason: str, linger: float) -> None:

@@ -31,11 +31,11 @@ from typing import Any, TypeVar
 
 from ._connection import FAILURES, CallFailed, Connection, is_unknown_method
 from ._discovery import is_of_other_user
-from ._errors import Error, Unavailable
+from ._errors import Error, Refused, Unavailable
 from ._keys import K, Key, several
 from ._parallel import at_each
 from ._peer_variable import PeerVariable
-from ._peers import PROBED, pause
+from ._peers import PROBED, failure_of_all, pause
 from ._rendezvous import Rendezvous
 from ._ring import Ring
 from ._server import STOP_CHECK, Server, log
@@ -68,6 +68,7 @@ PROBE_PAUSE = 1.0
 DOWN_AFTER = 3  # a member is removed after this many consecutive failed probes
 FORGET_AFTER = 600  # a silent node is probed this many times, so the cluster can heal after a partition
 MAX_KNOWN = 5000
+DENIED = 7  # the exit status of a node that its peers do not trust
 INCLUDE_DIR = Path(__file__).with_name("gen")  # holds locator.thrift and diststore.thrift, for `thrift -I`
 
 N = TypeVar("N", bound="Node")
@@ -296,14 +297,14 @@ class Node:
                     log.info("Joining the network...")
                     return
                 except FAILURES as e:
-                    reasons.append(str(CallFailed.of(peer, e)))
+                    reasons.append(CallFailed.of(peer, e))
             if not must_join:
                 for reason in reasons:
                     log.info("%s", reason)
                 log.info("Initiating the network...")
                 return
             if time.monotonic() > deadline:
-                raise Unavailable(f"cannot join the cluster: {'; '.join(reasons)}")
+                raise failure_of_all(reasons, "cannot join the cluster: ")
             pause()
 
     def _run(self, server: Server, peers: list[str]) -> None:
@@ -429,7 +430,8 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
                 while not node.leaving.wait(STOP_CHECK):
                     pass
     except (Error, ValueError) as e:
-        sys.exit(str(e))
+        print(e, file=sys.stderr)
+        sys.exit(DENIED if isinstance(e, Refused) else 1)
     log.info("done.")
 
 

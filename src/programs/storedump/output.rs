@@ -111,6 +111,13 @@ pub(super) fn replace(path: &Path, dump: Dump<'_>) -> Result<(), Error> {
             .and_then(|()| file.rewind())
             .map_err(Error::Output)?;
         dump(&mut file)?.check()
+    })
+    .map_err(|e| match e {
+        Error::Output(e) => Error::Data(format!(
+            "cannot write the dump: {e}; {} is unchanged",
+            path.display()
+        )),
+        other => other,
     })?;
     if let Ok(last) = path.metadata() {
         file.set_permissions(last.permissions())

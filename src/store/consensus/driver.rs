@@ -15,7 +15,7 @@ use std::time::Duration;
 use log::{debug, warn};
 
 use super::agreement::Agreement;
-use super::configuration::ConfigurationId;
+use super::configuration::{Configuration, ConfigurationId};
 use super::core::Core;
 use super::file::PromiseFile;
 use super::peer_reports::SILENCE_MS;
@@ -137,8 +137,16 @@ impl Consensus {
     /// Makes this node save its promises in `file`. If `is_forced` is true (`--force-bootstrap`), this node
     /// waits briefly for the members' reports, and then declares the silent members gone.
     pub fn use_file(&self, file: PromiseFile, is_forced: bool) {
+        if let Some(promises) = file.promises(&self.node.network()) {
+            self.trust_voters(&promises.configuration);
+        }
         let mut state = self.state.lock();
         (state.file, state.is_forced) = (Some(file), is_forced);
+    }
+
+    fn trust_voters(&self, configuration: &Configuration) {
+        let locations = configuration.known().map(|voter| &voter.node.location);
+        self.node.trust().set_voters(locations);
     }
 
     /// Starts the core after the node has joined as `me`. `is_new` is true if the node has just started a new
@@ -451,6 +459,7 @@ impl Consensus {
         if before.map(id_of) != after.map(id_of) {
             self.host.on_change();
             if let Some(LeaseStatus { configuration, .. }) = after {
+                self.trust_voters(configuration);
                 let ConfigurationId { era, epoch, .. } = configuration.id;
                 let members = counted(configuration.members.len(), "member");
                 // The simulator reads these two lines to check that all nodes make the same decisions.

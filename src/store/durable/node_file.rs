@@ -109,6 +109,21 @@ impl NodeFile {
         Ok(())
     }
 
+    /// Replaces the saved list of trusted networks, if there is one. Blocks for two syncs if that is a change.
+    pub fn update_trust(&self, list: Arc<TrustList>) -> io::Result<()> {
+        let mut contents = self.contents.lock();
+        let rows = contents.rows;
+        match &mut contents.saved {
+            Some((state, provenance))
+                if state.trust.as_ref().is_some_and(|saved| *saved != list) =>
+            {
+                state.trust = Some(list);
+                self.replace(state, provenance.as_ref(), rows)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Raises the format unless it is high enough. Blocks for two syncs if that is a change.
     pub fn allow(&self, rows: Rows) -> io::Result<()> {
         let mut contents = self.contents.lock();

@@ -90,6 +90,7 @@ class ServiceTest(Case):
         with self.assertLogs("thrifty_p2p", "WARNING") as logs:
             for error in errors(closed.name):
                 self.assertIn("--trust 198.51.100.2", error)
+            self.assertIn("Refused: ", errors(closed.name)[1])
         self.assertEqual(len(logs.output), 1)
 
         first = self.start(bootstrap=True, advertise=here, trust="198.51.100.0/24")

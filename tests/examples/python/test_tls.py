@@ -64,6 +64,8 @@ class TlsTest(Case):
             for context in None, stranger.context():
                 with self.assertRaises(FAILURES):
                     Connection(node.name, context, SOON).stub.ping()
+            with patch.dict(os.environ, dict.fromkeys(VARIABLES, "")):
+                self.assertRaisesRegex(Unavailable, "if the node uses TLS", Network, node.name)
 
     def test_every_call_reports_a_denial_by_its_kind(self) -> None:
         self.issue("root", "ca", None)

@@ -109,6 +109,49 @@ fn the_list_of_the_first_node_is_adopted_follows_its_changes_and_outlasts_a_powe
 }
 
 #[test]
+fn after_a_full_stop_a_node_accepts_the_voters_and_keeps_a_list_that_it_adopted_without_a_majority()
+{
+    simulate(2, || {
+        let (mut cluster, own) = (closed("--data"), trust(&[kernel::host()]));
+        cluster.start_with(1, &format!("--bootstrap {own} {}", trust(&[2, 3, OTHER])));
+        (2..=3).for_each(|host| cluster.start_with(host, &peers(&[1])));
+        cluster.settle();
+        client(1).put(b"key", b"value").unwrap();
+        (1..=3).rev().for_each(|host| cluster.leave(host));
+
+        cluster.start_with(1, &own);
+        cluster.start_with(3, &peers(&[1]));
+        assert!(eventually(ms(10_000), || has_logged(3, "/32, which")
+            && !accepts(3, OTHER)));
+        sleep(ms(2_000));
+        [1, 3].into_iter().for_each(|host| cluster.cut_power(host));
+        cluster.start_with(3, "");
+        sleep(ms(2_000));
+        assert!(!accepts(3, OTHER));
+
+        cluster.start_with(1, &own);
+        cluster.start_with(2, &peers(&[1]));
+        cluster.settle();
+    });
+}
+
+#[test]
+fn a_node_that_refuses_its_former_cluster_starts_no_second_one() {
+    simulate(2, || {
+        let (mut cluster, own) = (closed(""), trust(&[kernel::host()]));
+        cluster.start_with(1, &format!("--bootstrap {own} {}", trust(&[2, 3])));
+        (2..=3).for_each(|host| cluster.start_with(host, &peers(&[1])));
+        cluster.settle();
+        cluster.leave(1);
+        cluster.start_with(1, &own);
+        assert_eq!(cluster.wait_for_end(1), 2);
+        assert!(has_logged(1, "has called and was refused"));
+        cluster.start_with(1, &(own + &peers(&[2])));
+        cluster.settle();
+    });
+}
+
+#[test]
 fn a_peer_is_accepted_at_the_address_that_its_name_has_now() {
     simulate(2, || {
         let mut cluster = closed(&trust(&[kernel::host()]));
