@@ -157,7 +157,7 @@ fn read_process(reader: &mut Reader<'_>) -> Option<ProcessId> {
     let port = u16::from_be_bytes(reader.field(I16, 2)?.array()?);
     reader.stop()?;
     let process = ProcessId {
-        location: Location::new(address, port).ok()?,
+        location: (Location::new(address, port).ok()).filter(|it| it.ip().is_some())?,
         generation: reader.field(I64, 2)?.i64()?,
         zone: reader
             .optional(I32, 3, Reader::array)?
