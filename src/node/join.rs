@@ -207,8 +207,8 @@ impl Node {
         match self.trust().first_stranger.get() {
             Some(host) if state.expects_callers && !state.is_returning => {
                 Err(Error::Usage(format!(
-                    "{host} has called and was refused, but may belong to a cluster that this node has been in: join that \
-                 with -h {host}, let the host in with --trust {host}, or start a new cluster with --bootstrap"
+                    "{host} has called and was refused, but may belong to a cluster that this node has been in: join \
+                     that with -h {host}, let it in with --trust {host}, or start a new cluster with --bootstrap"
                 )))
             }
             _ => Ok(()),

@@ -62,8 +62,13 @@ impl<F: Fn(TcpStream, SocketAddr) + Send + Sync + 'static> Doorkeeper<F> {
         let first = &self.gate.trust.first_stranger;
         first.get_or_init(|| peer.ip().to_canonical());
         let denial = self.gate.deny_stranger(peer.ip(), "Thrift");
+        let mut rest = &refusal(denial.reason())[..];
         // The connection is closed in any case.
-        let _ = send_now(tcp, &refusal(denial.reason()));
+        while !rest.is_empty()
+            && let Ok(sent @ 1..) = send_now(tcp, rest)
+        {
+            rest = &rest[sent..];
+        }
     }
 }
 

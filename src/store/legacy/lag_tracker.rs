@@ -54,7 +54,7 @@ struct Peer {
     is_alive: bool,
     /// Writes since this time may be missing on the node.
     unsure_since: Option<i64>,
-    /// The times of the first and the last write in the latest series that the node has missed, until a resend succeeds.
+    /// The times of the first and the last write in the latest series of missed writes, until a resend succeeds.
     series: Option<(i64, i64)>,
     /// Counts the events that may have caused missed writes, so that an event during a resend is not lost.
     reasons: u64,

@@ -47,14 +47,14 @@ class LinkTest(Case):
         """Makes the client's connections to these names go elsewhere, or time out. Returns the attempts."""
         attempts = []
 
-        def connect(address: tuple[str, int], timeout: float) -> socket.socket:
+        def connect(address: tuple[str, int], timeout: float, source: None) -> socket.socket:
             name = "{}:{}".format(*address)
             if name in routes:
                 attempts.append(name)
             target = routes.get(name, name)
             if target is None:
                 raise socket.timeout
-            return CONNECT(split(target), timeout)
+            return CONNECT(split(target), timeout, source)
 
         patched = patch("socket.create_connection", connect)
         patched.start()
