@@ -118,7 +118,7 @@ fn a_dump_that_breaks_off_leaves_the_file_of_the_last_one() {
     let (code, stderr) = ended(&output);
     assert_eq!(code, Some(4), "{stderr}");
     assert!(
-        stderr.contains("the output could not be written"),
+        stderr.contains("cannot write the dump") && stderr.contains("is unchanged"),
         "{stderr}"
     );
     assert_eq!(fs::read_to_string(&file).unwrap(), "a\tapple\n");

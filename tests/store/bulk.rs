@@ -137,7 +137,11 @@ fn a_stripe_of_several_pages_is_dumped_completely() {
 #[test]
 fn an_empty_file_and_an_empty_store_are_valid() {
     let node = NodeProcess::start_bootstrap("storeserver");
-    done(run("storeload", &["-h", node.at()]));
+    let load = run("storeload", &["-h", node.at()]);
+    assert_eq!(
+        (load.status.code(), &*stderr(&load)),
+        (Some(0), "the input is empty\n")
+    );
     assert_eq!(done(run("storedump", &["-h", node.at()])), b"");
 }
 

@@ -122,14 +122,14 @@ impl<'a> Pairs<'a> {
                 let parsed = table
                     .read(&mut self.lines, &mut self.others)
                     .map_err(unreadable)?;
-                if self.line <= table.top {
+                may_be_cut = self.lines.end.is_empty();
+                if self.line <= table.top && !may_be_cut {
                     return Ok(Ok(None));
                 }
                 self.tally.promised = self
                     .tally
                     .promised
                     .saturating_add(table.row.count.unwrap_or(0));
-                may_be_cut = self.lines.end.is_empty();
                 parsed
             }
         };

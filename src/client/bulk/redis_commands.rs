@@ -162,3 +162,25 @@ pub(crate) fn complete(words: &[&[u8]], output: &mut Vec<u8>) {
         output.extend_from_slice(b"\r\n");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_two_keys_share_a_scratch_name() {
+        let scratch_of = |(number, name): (i64, &str)| {
+            let (database, mut output) = (Database::new(number).unwrap(), Vec::new());
+            let key = database.stored(name.as_bytes()).unwrap();
+            let encoded = Commands::new(false).encode(&key, b"value", None, &mut output);
+            assert!(encoded.is_ok());
+            let mut words = output.split(|byte| *byte == b'\n');
+            words
+                .find(|word| word.starts_with(SCRATCH))
+                .unwrap()
+                .to_vec()
+        };
+        let [one, other_key, other_database] = [(1, "a"), (1, "b"), (2, "a")].map(scratch_of);
+        assert!(one != other_key && one != other_database);
+    }
+}

@@ -121,6 +121,7 @@ fn what_is_ambiguous_or_damaged_is_refused_with_its_cause() {
         (b"a, 1\nb, 2\n", "use --trim"),
         (b"key, value\na,\"1,5\"\nb, 2\n", "use --trim"),
         (b"a\t1", "may be the beginning of a truncated dump"),
+        (b"key\tvalue\t", "may be the beginning of a truncated dump"),
         (b"a\tcaf\xe9\n", "--encoding"),
         (b"a\0\t\0b\0\n\0", "--encoding for UTF-16"),
         (late.as_bytes(), "line 201: a backslash"),

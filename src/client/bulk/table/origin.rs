@@ -1,9 +1,10 @@
-//! Recognizes a TSV dump by its marks or, if it has none, by the ring order of its keys.
+//! Recognizes a TSV dump by its marks or, if it has none, by the ring order of its keys or a Redis collection.
 
 use crate::client::bulk::lines::Sample;
 use crate::client::bulk::marks::Mark;
 use crate::client::bulk::tsv;
 use crate::hashing::hash_ring::point;
+use crate::protocol::collections::Collection;
 
 /// So many keys in ring order identify a dump. They are in that order by chance in one of 40,320 files.
 const CERTAIN: usize = 8;
@@ -35,7 +36,8 @@ impl Origin {
         {
             return Origin::Other;
         }
-        if pairs.len() >= CERTAIN {
+        let is_collection = |(_, value, _): &tsv::Pair<'_>| Collection::within(value).is_some();
+        if pairs.len() >= CERTAIN || pairs.iter().any(is_collection) {
             Origin::Dump
         } else {
             Origin::ShortDump
