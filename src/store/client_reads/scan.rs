@@ -293,11 +293,13 @@ impl Scanner {
                 }
                 true
             })?;
-        page.entries
-            .retain(|(key, _)| is_within(&page.next, Key::new(key)));
-        self.restore(kept, &mut page.entries, &mut page.pending)?;
-        page.entries
-            .sort_by_cached_key(|(key, _)| (Key::new(key).point, key.clone()));
+        // The entries are in order, and hashing all their keys again is slow.
+        let (entries, has_kept) = (&mut page.entries, !kept.is_empty());
+        entries.truncate(entries.partition_point(|(key, _)| is_within(&page.next, Key::new(key))));
+        self.restore(kept, entries, &mut page.pending)?;
+        if has_kept {
+            entries.sort_by_cached_key(|(key, _)| (Key::new(key).point, key.clone()));
+        }
         let count = fitting_into_page(&page.entries);
         if count < page.entries.len() {
             page.entries.truncate(count);
