@@ -13,7 +13,7 @@ mod rows;
 use std::io;
 
 use super::attributes::OtherFields;
-use super::format::{Expiry, Pair, Parsed, ReadOptions};
+use super::format::{Expiry, Format, Pair, Parsed, ReadOptions};
 use super::lines::{Lines, Sample};
 use super::tsv::{BYTE_ORDER_MARK, BadLine};
 use columns::Columns;
@@ -47,13 +47,14 @@ impl TableReader {
         let (dialect, rows) = Dialect::of(sample, origin, options)?;
         let (header, data) = header::split(&rows, dialect.origin, options)?;
         let above = &rows[..rows.len() - data.len()];
+        let is_dump = dialect.origin != Origin::Other || options.format == Some(Format::Tsv);
         Ok(TableReader {
             dialect,
             row: Row::default(),
             columns: Columns::of(header, data, options, others)?,
             header: header.cloned(),
             top: above.last().map_or(0, |row| row.line),
-            is_padded: dialect.origin == Origin::Other && data.iter().any(Row::is_padded),
+            is_padded: !is_dump && data.iter().any(Row::is_padded),
             is_ragged: options.is_ragged,
         })
     }
