@@ -418,7 +418,8 @@ fn an_empty_put_replaces_no_value_before_the_store_has_heard_of_the_first_origin
 
 #[test]
 fn stores_that_join_a_network_of_the_original_at_the_same_time_become_one() {
-    simulate(12, || {
+    // The two joins overlap closely enough on about one seed in fourteen.
+    simulate(64, || {
         let (mut cluster, _original) = (Cluster::new(""), Original::start(3, None));
         (1..=2).for_each(|host| cluster.start_with(host, &format!("-h {}", location(3))));
         sleep(ms(4_000));
