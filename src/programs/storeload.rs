@@ -1,7 +1,7 @@
 //! `storeload`: imports key-value pairs from a file or a Redis server into a store.
 //!
 //! On a virtual AMD EPYC, `--check` reads a million lines of 50 bytes in 0.6 s as TSV and in 0.9 s as JSON Lines,
-//! using 33 MiB. The search for duplicates takes most of that memory, and about 0.4 s.
+//! using 33 MiB. Counting duplicates takes about 0.4 s and most of the memory.
 
 mod options;
 mod redis;

@@ -293,7 +293,7 @@ impl Scanner {
                 }
                 true
             })?;
-        // The entries are in order, and hashing all their keys again is slow.
+        // The table returns its entries in ring order. Sorting hashes every key, so do it only if kept ones are added.
         let (entries, has_kept) = (&mut page.entries, !kept.is_empty());
         entries.truncate(entries.partition_point(|(key, _)| is_within(&page.next, Key::new(key))));
         self.restore(kept, entries, &mut page.pending)?;

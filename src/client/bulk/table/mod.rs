@@ -31,7 +31,7 @@ pub(super) struct TableReader {
     header: Option<Row>,
     /// The line on which the last row above the data starts, or 0 if there is no such row.
     pub top: u64,
-    /// True if some fields of the sample have spaces around them, and the file is no dump.
+    /// True if some fields of the sample have spaces around them, and the file is not in the format of a dump.
     is_padded: bool,
     is_ragged: bool,
 }
@@ -47,14 +47,15 @@ impl TableReader {
         let (dialect, rows) = Dialect::of(sample, origin, options)?;
         let (header, data) = header::split(&rows, dialect.origin, options)?;
         let above = &rows[..rows.len() - data.len()];
-        let is_dump = dialect.origin != Origin::Other || options.format == Some(Format::Tsv);
+        let has_dump_format =
+            dialect.origin != Origin::Other || options.format == Some(Format::Tsv);
         Ok(TableReader {
             dialect,
             row: Row::default(),
             columns: Columns::of(header, data, options, others)?,
             header: header.cloned(),
             top: above.last().map_or(0, |row| row.line),
-            is_padded: !is_dump && data.iter().any(Row::is_padded),
+            is_padded: !has_dump_format && data.iter().any(Row::is_padded),
             is_ragged: options.is_ragged,
         })
     }
