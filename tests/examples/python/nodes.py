@@ -20,10 +20,12 @@ IS_LONG = bool(os.environ.get("LONG_TESTS"))
 
 
 def eventually(what: str, condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + SOON
+    began = time.monotonic()
     while not condition():
-        assert time.monotonic() < deadline, f"not within {SOON} s: {what}"
-        time.sleep(0.05)
+        waited = time.monotonic() - began
+        assert waited < SOON, f"not within {SOON} s: {what}"
+        # A long first pause would hide the races of a test that waits for the wrong condition.
+        time.sleep(min(max(waited / 10, 0.001), 0.05))
 
 
 def examples_of(page: str) -> list[str]:
@@ -51,7 +53,7 @@ class Case(unittest.TestCase):
         return process, Path(log.name)
 
     def node(self, *options: str, command: str = "storeserver", at: str = "127.0.0.1:0") -> str:
-        """Starts a node, and returns its name when it serves."""
+        """Starts a node, and returns its name when it serves. A store may not have voted it in yet."""
         address, port = at.split(":")
         path = os.path.join(os.environ["PROGRAMS"], command)
         process, log = self.spawn(path, "--advertise", address, "--bind", address, "-p", port, *options)
@@ -61,6 +63,13 @@ class Case(unittest.TestCase):
         assert found, log.read_text()
         self.nodes[found[1]] = process
         return found[1]
+
+    def join(self, member: str, *options: str) -> str:
+        """Adds a node to the store of `member`, and returns its name when the store has settled with it."""
+        name = self.node("-h", member, *options)
+        store = Store(member)
+        eventually("it has joined", lambda: name in (status := store.status()).nodes and status.is_settled)
+        return name
 
     def three(self, *options: str) -> list[str]:
         """Starts a store of three nodes, and returns their names when it is safe."""

@@ -192,8 +192,7 @@ class FailureTest(Case):
 
     def test_calls_go_on_at_other_nodes_when_a_node_refuses_them_all(self) -> None:
         first = self.node("--bootstrap", "--max-value", "9000")
-        self.node("-h", first, "--max-value", "9000")
-        eventually("both serve", lambda: (status := Store(first).status()).copies == 2 and status.is_settled)
+        self.join(first, "--max-value", "9000")
         refuses = Store(first).owner("a")
         writer, reader, oversized = Store(refuses), Store(refuses), Store(refuses)
         for store in (writer, reader, oversized):

@@ -185,7 +185,7 @@ class StoreTest(Case):
 
         def overwrite_and_join() -> None:
             overwrite()
-            self.node("-h", first)
+            self.join(first)
 
         self.assertEqual(items_during(overwrite), [(key, "o") for key in keys])
         self.assertEqual(items_during(overwrite_and_join), [(key, "n") for key in keys])
