@@ -58,7 +58,7 @@ exception Refused {
     /** An explanation for people. Its wording may change between versions. */
     1: string reason,
     2: optional RefusalKind kind,
-}
+} (python.immutable = "false") // unittest and contextlib assign to the traceback of an exception
 
 /** The result of a read. A key that was never written has no value and version 0. */
 struct ReadResult {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import traceback
+import unittest
 from unittest.mock import patch
 
 from nodes import Case
@@ -24,6 +25,13 @@ class ErrorTest(Case):
 
     def test_a_traceback_shows_the_public_name_of_an_error(self) -> None:
         self.assertEqual(traceback.format_exception(Refused("full")), ["thrifty_p2p.Refused: full\n"])
+
+    def test_unittest_reports_a_refusal_that_a_test_does_not_catch(self) -> None:
+        store = Store(self.node("--bootstrap"))
+        result = unittest.TestResult()
+        with patch.object(Client, "list_keys", side_effect=ttypes.Refused("no", ttypes.RefusalKind.INVALID)):
+            unittest.FunctionTestCase(store.page).run(result)
+        self.assertRegex(result.errors[0][1], "thrifty_p2p.Refused: .* refuses: no")
 
     def test_the_kinds_match_the_interface(self) -> None:
         ours = {kind.name: kind.value for kind in RefusalKind if kind is not RefusalKind.OTHER}

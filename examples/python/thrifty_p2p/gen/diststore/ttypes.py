@@ -234,7 +234,7 @@ class Knowledge(TBase):
     }
 
 
-class Refused(TFrozenExceptionBase):
+class Refused(TExceptionBase):
     """
     The node refused the call, or could not complete it. Check `kind` before you repeat a write. The
     exception describes this call only, and says nothing about earlier attempts of the same write.
@@ -253,17 +253,8 @@ class Refused(TFrozenExceptionBase):
 
 
     def __init__(self, reason = None, kind = None,):
-        super(Refused, self).__setattr__('reason', reason)
-        super(Refused, self).__setattr__('kind', kind)
-
-    def __setattr__(self, *args):
-        raise TypeError("can't modify immutable instance")
-
-    def __delattr__(self, *args):
-        raise TypeError("can't modify immutable instance")
-
-    def __hash__(self):
-        return hash(self.__class__) ^ hash((self.reason, self.kind, ))
+        self.reason = reason
+        self.kind = kind
 
     def __str__(self):
         return repr(self)
