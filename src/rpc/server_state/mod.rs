@@ -273,11 +273,11 @@ impl ServerState {
     }
 
     /// Returns true if one more Thrift client can be served without an eviction, and some room remains for the
-    /// short connections of members.
+    /// short connections of members. They come in bursts, and one that finds the table full may cut off a call.
     pub fn has_room_for_client(&self) -> bool {
         let clients = &shares().thrift_clients;
         let max = self.limits.max_connections;
-        self.open_connections() < max - (max / 8).min(64) && clients.used() < clients.limit()
+        self.open_connections() < max - (max / 4).min(64) && clients.used() < clients.limit()
     }
 
     /// Evicts a few idle connections, only of `caller` if that is given. Returns false if there are none.

@@ -12,7 +12,7 @@ use super::redis::connect;
 use super::redis::resp::Resp;
 use super::redis_crowds::{cluster_of, together};
 use crate::cluster::{Cluster, call, client, location};
-use crate::kernel::{Host, address_of, eventually, limit_threads, ms, now, sleep, up_to};
+use crate::kernel::{Host, Link, address_of, eventually, limit_threads, ms, now, sleep, up_to};
 use crate::run::simulate;
 use crate::scene::owners;
 
@@ -100,6 +100,25 @@ fn clients_that_outnumber_the_threads_take_turns_and_every_first_call_is_answere
         together(CLIENTS, |number| {
             for _ in 0..3 {
                 call(1, |node| node.write(vec![number as u8], Vec::new())).unwrap();
+            }
+        });
+    });
+}
+
+#[test]
+fn members_that_connect_at_once_cut_off_no_call_of_a_client() {
+    const WRITERS: usize = 50;
+    const MEMBER_CONNECTIONS: usize = 7;
+    simulate(2, || {
+        let cluster = limited_cluster(3, "");
+        let keys = Vec::from_iter(keys_at(1).take(WRITERS));
+        cluster.spoil(&[1], &[2, 3], Link::DelaysCalls("replicate", ms(500)));
+        together(WRITERS + MEMBER_CONNECTIONS, |number| {
+            if let Some(key) = keys.get(number) {
+                call(1, |node| node.write(key.clone().into(), Vec::new())).unwrap();
+            } else {
+                sleep(ms(200));
+                call(1, |node| node.ping().map(|()| sleep(ms(50)))).unwrap();
             }
         });
     });
