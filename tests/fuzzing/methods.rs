@@ -28,5 +28,7 @@ fn declared_in(file: &str) -> Vec<Method> {
         name: head.split_whitespace().next_back().unwrap().to_owned(),
         is_oneway: head.trim_start().starts_with("oneway "),
     });
-    methods.filter(|method| method.name != "throws").collect()
+    // Parentheses also hold the exceptions of a method, and the annotations of a type.
+    let is_method = |method: &Method| !matches!(&*method.name, "throws" | "}");
+    methods.filter(is_method).collect()
 }
