@@ -16,3 +16,4 @@ mod local_reads;
 mod production;
 mod splits;
 mod store;
+mod work;

@@ -259,7 +259,7 @@ fn each_help_names_only_the_exit_statuses_of_its_command() {
         ("storedump", "0 2 3 4 7"),
         ("storelist", "0 2 3 4 7"),
         ("storelock", "2 3 4 5 6 7 126 127 128"),
-        ("storework", "0 1 2 3 4 5 7 126 127 130"),
+        ("storework", "0 1 2 3 4 5 6 7 126 127 130"),
         ("storebench", "0 2 3 4 7 130"),
     ] {
         let help = text(&run(name, &["--help"]));

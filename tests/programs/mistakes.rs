@@ -50,14 +50,15 @@ fn a_misplaced_word_gets_a_tip() {
     shell.says(2, "storeget -p 9901 a", "as in -h localhost:9901");
     shell.says(2, "storeserver localhost:9900", "put -h before");
     shell.says(2, "storeserver 9901", "--port 9901");
-    shell.says(2, "storework -n1 job -- true", "leave this option out");
+    shell.says(2, "storework -I{} job -- true", "leave this option out");
     assert!(
         !shell
             .run(2, "storework --retires 2 job -- true")
             .1
             .contains("go after --")
     );
-    shell.says(2, "storework job gzip -t", "put -- before");
+    shell.says(2, "storework job gzip", "put -- before");
+    shell.says(2, "storework job gzip -t", "go after --");
     shell.says(2, "storeput a hello world", "quote an argument");
 }
 

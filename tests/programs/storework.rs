@@ -21,7 +21,7 @@ fn workers_with_overlapping_lists_complete_each_name_once() {
         shell.run(0, lines).0,
         "job: 100 of 100 tasks done, 0 failed, 0 running, 0 waiting\n"
     );
-    shell.says(0, "storework -a all job -- false", "nothing to do");
+    shell.says(0, "storework -a all job -- echo", "nothing to do");
     assert_eq!(
         shell.run(0, "seq 101 | storework job -- echo"),
         (
@@ -43,11 +43,272 @@ fn a_name_is_one_argument_whatever_it_contains() {
     shell.says(
         1,
         "storework -0 two -- sh -c ': {}' <list",
-        "a shell would interpret this name",
+        "not safe within a longer argument",
     );
     shell.says(2, "storework three -- true <list", "use --null");
     shell.says(2, "storework -a . four -- true", "the list is a directory");
+    shell.run(
+        0,
+        "storework -0 -k five --shell 'printf \"<%s>\" {} | cat' <list | cmp - expected",
+    );
+    shell.run(0, "storework --output five | cmp - expected");
+    let saved = "storework --results out --joblog log five; cat out/1/two?lines/stdout; tail -n 3 log | cut -f 9";
+    assert_eq!(
+        shell.run(0, saved).0,
+        "<two\nlines>printf \"<%s>\" $'two\\nlines' | cat\nprintf \"<%s>\" '{}' | cat\nprintf \"<%s>\" $'\\xff' | cat\n"
+    );
     shell.run(1, "test -e x");
+}
+
+#[test]
+fn a_file_with_a_leading_dash_is_not_an_option() {
+    let lines =
+        "echo text >-n; storework one -- cat ::: -n; storework two --shell 'cat {}' -- ::: -n
+        storework three -- ls -- ::: -n; storework four --shell 'printf %s' ::: -5";
+    assert_eq!(Shell::new().run(0, lines).0, "text\ntext\n-n\n-5");
+}
+
+#[test]
+fn a_changed_file_runs_again_and_replaces_its_result() {
+    let shell = Shell::new();
+    let work = "storework -j 1 job -- grep -v bad ::: a b c d";
+    shell.run(
+        1,
+        &format!("echo a >a; echo bad >b; echo c >c; echo d >d; {work}"),
+    );
+    let change = "echo new >b; touch -d 2001-01-01 c; rm d";
+    assert_eq!(shell.run(0, &format!("{change}; {work}")).0, "new\nc\n");
+    assert_eq!(
+        shell.run(0, &format!("{work}; storework --output job")).0,
+        "a\nnew\nc\nd\n"
+    );
+}
+
+#[test]
+fn a_file_that_changes_before_or_through_its_task_runs_once() {
+    let work = "storework -j 1 job --shell 'cat {}; echo more >>b' ::: a b";
+    let (output, errors) = Shell::new().run(0, &format!("echo a >a; echo b >b; {work}; {work}"));
+    assert_eq!(output, "a\nb\nmore\n");
+    assert!(
+        errors.contains("b has changed while its task ran"),
+        "{errors}"
+    );
+}
+
+#[test]
+fn copies_are_one_task_and_different_files_are_two() {
+    // The large files differ in one byte, which no sample covers.
+    let lines = "mkdir 1 2; cd 1; echo a >small-copy; echo a >small; seq 99999 >large-copy; seq 99999 >large
+        cd ../2; cp ../1/* .; echo b >small; sed -i s/^10000$/10001/ large; touch -d 2001-01-01 *; cd ..
+        for machine in 1 2 1 2; do (cd $machine; storework -k job -- echo ::: *); done
+        storework --results out job; cd out/1; ls large-copy; ls large | cut -c 1-2";
+    assert_eq!(
+        Shell::new().run(0, lines).0,
+        "large\nlarge-copy\nsmall\nsmall-copy\nlarge\nsmall\nseq\nstderr\nstdout\n1-\n2-\n"
+    );
+}
+
+#[test]
+fn another_command_is_refused_until_the_user_chooses() {
+    let shell = Shell::new();
+    shell.run(0, "storework job -- echo old ::: a");
+    let advice = "1 task with another command: -- echo old\nto run all tasks again, use --forget";
+    shell.says(2, "storework job -- echo new ::: a b", advice);
+    shell.says(
+        2,
+        "storework --dry-run -n 2 job -- echo old ::: a b",
+        advice,
+    );
+    let lines =
+        "storework --change-command job -- echo new ::: a b; storework --joblog - job | cut -f 9";
+    assert_eq!(
+        shell.run(0, lines).0,
+        "new b\nCommand\necho old a\necho new b\n"
+    );
+    shell.says(
+        1,
+        "storework busy --shell 'storework --change-command busy -- true ::: {}' -- ::: a",
+        "is running another command",
+    );
+}
+
+#[test]
+fn names_come_from_lists_columns_and_groups() {
+    let shell = Shell::new();
+    for (line, output) in [
+        (
+            "storework -k one -- echo {2}{1} ::: a b ::: 1 2",
+            "1a\n2a\n1b\n2b\n",
+        ),
+        (
+            "printf 'a b\\t c.d\\n' | storework -C '\\t' --tag two -- echo {2.} {1}",
+            "a b c.d\tc a b\n",
+        ),
+        ("seq 5 | storework -k -n 2 three -- echo", "1 2\n3 4\n5\n"),
+        (
+            "seq 0 8 | storework --dry-run -n 2 three -- echo",
+            "echo 0 6\necho 7 8\n",
+        ),
+        (
+            "seq 0 8 | storework --output -n 2 three -- echo",
+            "1 2\n3 4\n5\n0 6\n7 8\n",
+        ),
+    ] {
+        assert_eq!(shell.run(0, line).0, output, "{line}");
+    }
+    shell.says(2, "storework four -- echo :::", "::: needs values");
+    shell.says(2, "storework four -- echo :::: file", "does not know ::::");
+    shell.says(2, "storework four ::: a", "the command is missing");
+    shell.says(2, "storework four echo ::: a", "put -- before");
+    shell.says(2, "storework -C '|' four -- echo", "matches everywhere");
+    shell.run(0, "storework --dry-run four -- touch ::: a; test ! -e a; test $(storework --list | wc -l) = 3");
+}
+
+#[test]
+fn output_keeps_the_order_of_the_list_and_gets_its_tags() {
+    let shell = with_task(
+        "[ $1 = c ] || until [ -e c ]; do sleep 0.01; done; printf '1\\n2'; echo e >&2; touch $1",
+    );
+    assert_eq!(
+        shell.run(
+            0,
+            "storework -j 2 -k --tag job --shell 'sh task {} || :' ::: a c"
+        ),
+        ("a\t1\na\t2\nc\t1\nc\t2\n".into(), "a\te\nc\te\n".into())
+    );
+}
+
+#[test]
+fn results_arrive_later_with_their_status_and_go_with_the_job() {
+    let shell =
+        with_task("seq $1; printf '\\377' >&2; [ $1 != 2 ] || kill -9 $$; [ $1 != 3 ] || exit 7");
+    shell.run(
+        1,
+        "storework job -- sh task ::: 1 2 3 99999 >/dev/null 2>&1",
+    );
+    shell.says(
+        1,
+        "storework --results out --joblog log job",
+        "2 of 4 tasks failed",
+    );
+    let lines = "seq 99999 | cmp - out/1/99999/stdout; od -An -to1 out/1/3/stderr; cut -f 1,6- log
+        storework --forget job; storelist storework/";
+    assert_eq!(
+        shell.run(0, lines).0,
+        " 377\nSeq\tReceive\tExitval\tSignal\tCommand\n1\t2\t0\t0\tsh task 1\n2\t4\t0\t9\tsh task 2\n\
+         3\t6\t7\t0\tsh task 3\n4\t588888\t0\t0\tsh task 99999\nforgot 4 tasks\n"
+    );
+}
+
+#[test]
+fn output_beyond_the_limit_is_printed_and_reported_but_never_cut() {
+    let shell = Shell::new();
+    let work =
+        "storework -j 1 --max-output 4000 job -- head /dev/zero -c ::: 1001 1000 999 998 997 996 9";
+    let (output, errors) = shell.run(0, work);
+    assert!(
+        output.len() == 6_000 && errors.contains("does not keep it"),
+        "{errors}"
+    );
+    let (output, errors) = shell.run(4, "storework --output job");
+    assert_eq!(output.len(), 1000 + 999 + 998 + 997 + 9);
+    assert!(
+        errors.starts_with("no output of 1001\nno output of 996\n"),
+        "{errors}"
+    );
+    shell.run(
+        0,
+        "storework --max-output 0 --results out own -- seq ::: 3; seq 3 | cmp - out/1/3/stdout",
+    );
+}
+
+#[test]
+fn the_output_of_a_replaced_result_is_freed() {
+    let lines =
+        "for count in 999 500; do seq $count >a; storework job -- cat ::: a >/dev/null; done
+        storelist storework/job/output/ | wc -l; storeget storework/job/output/bytes";
+    assert_eq!(Shell::new().run(0, lines).0, "2\n1892\n");
+}
+
+#[test]
+fn waiting_ends_with_the_job_or_names_what_no_worker_runs() {
+    let shell = with_task("echo >>started; until [ -e go ]; do sleep 0.01; done; exit 1");
+    let lines = "storework job -- sh task ::: other & await started; (sleep 0.3; touch go) &
+        storework --wait job -- sh task ::: other";
+    shell.script(1, lines);
+    let lines = "storework -j 1 left -- sh -c 'echo >$0; sleep 100' ::: a b & await a; kill $!; wait $! || :
+        storework --status left | grep -c \"^waiting [ab] (listed by $(uname -n))\"; storework --wait --ttl 1s left";
+    let (output, errors) = shell.script(6, lines);
+    assert!(
+        output == "2\n" && errors.contains("waiting b (listed by"),
+        "{output}{errors}"
+    );
+}
+
+#[test]
+fn a_halt_stops_all_workers_until_somebody_asks_to_go_on() {
+    let shell = with_task(
+        "echo $1 | tee $1.ran; [ -e repaired ] || case $1 in slow) sleep 100;; bad*) exit 1;; esac",
+    );
+    let lines = "storework job -- sh task ::: slow & await slow.ran
+        storework -j 1 --halt now,fail=2 job -- sh task ::: bad1 good bad2 late || wait $!";
+    assert_eq!(shell.script(1, lines).0, "bad1\ngood\nbad2\n");
+    shell.says(
+        1,
+        "storework job -- sh task ::: late",
+        "--halt has ended the job",
+    );
+    let lines = "test ! -e late.ran; touch repaired; storework -j 1 --retry-failed job -- sh task ::: bad1 late slow";
+    assert_eq!(shell.run(0, lines).0, "bad1\nlate\nslow\n");
+    for (rule, status, output) in [
+        ("soon,success=1", 0, "0\n1\n"),
+        ("soon,done=75%", 1, "0\n1\n2\n"),
+    ] {
+        let line = format!("storework -j 1 --halt {rule} {rule} -- expr ::: 0 1 2 3");
+        assert_eq!(shell.run(status, &line).0, output);
+    }
+}
+
+#[test]
+fn hundreds_of_tasks_run_at_once_under_the_usual_limit_on_open_files() {
+    long_test!();
+    let shell = with_task("echo >>started; flock -s gate true; ulimit -n");
+    for (job, limit) in [("hard", "-n 1024"), ("soft", "-Sn 256")] {
+        let lines = format!(
+            "has_all() {{ [ $(wc -l <started) = 400 ]; }}; : >started; exec 9>gate; flock 9; ulimit {limit}
+            seq 400 | storework -j 400 {job} -- sh task 9>&- >limits & poll has_all; flock -u 9; wait $!; uniq limits"
+        );
+        assert_eq!(
+            shell.script(0, &lines).0.trim(),
+            limit.rsplit(' ').next().unwrap()
+        );
+    }
+}
+
+#[test]
+fn a_task_succeeds_although_it_leaves_a_child_that_holds_its_output() {
+    let shell =
+        with_task("echo first; (until [ -e go ]; do sleep 0.3; done; echo late; echo >survived) &");
+    let (output, errors) = shell.script(
+        0,
+        "storework --time-limit 30s job -- sh task ::: a; touch go; await survived",
+    );
+    assert!(
+        output == "first\n" && errors.contains("left a process in the background"),
+        "{output}{errors}"
+    );
+}
+
+#[test]
+fn a_job_of_the_first_format_goes_on_where_it_was() {
+    let lines = "put() { echo $1 >$1; storeput storework/job/task/$1 \"$2\"; }
+        put a '1 done 0 old:1:f'; put b '1 failed 1 old:1:f exit status 1'; put c '1 running 0 old:1:f'
+        put d '1 shared 0'; storework -j 1 job -- cat ::: a b c d";
+    let (output, errors) = Shell::new().run(1, lines);
+    assert!(
+        output == "c\nd\n" && errors.contains("failed b (1 attempt, on old): exit status 1"),
+        "{output}{errors}"
+    );
 }
 
 #[test]
@@ -116,7 +377,7 @@ fn only_a_job_without_workers_can_be_forgotten_and_other_jobs_stay() {
     );
     shell.says(
         1,
-        "echo job | storework job -- storework --forget",
+        "echo job | storework --change-command job -- storework --forget",
         "exit status 5: the job job still has workers",
     );
     assert_eq!(
@@ -194,7 +455,7 @@ fn an_interrupted_task_is_given_back_at_once_whatever_its_status() {
         ));
         let lines = format!(
             "seq 3 | storework -j 1 --ttl 1h job -- sh task & await ids; {stop}; wait $! || echo $?
-            test -e cleaned; seq 3 | storework -j 1 --timeout 20 job -- echo"
+            test -e cleaned; seq 3 | storework -j 1 --timeout 20 --change-command job -- echo"
         );
         assert_eq!(shell.script(0, &lines).0, "130\n2\n3\n", "{stop}");
     }
@@ -214,7 +475,7 @@ fn the_processes_of_a_task_die_with_the_worker_and_with_the_runner() {
 fn a_worker_says_that_its_predecessor_has_died() {
     let lines =
         "echo a | storework --ttl 1h job -- sh task & await id; kill -9 $!; wait $! || gone id
-        echo b | storework job -- true";
+        storework job -- sh task </dev/null";
     let (_, errors) = with_task(STUBBORN).script(0, lines);
     assert!(errors.contains("seems to have died"), "{errors}");
 }
@@ -223,7 +484,8 @@ fn a_worker_says_that_its_predecessor_has_died() {
 fn the_task_of_a_stopped_worker_is_gone_before_another_worker_starts_it() {
     long_test!();
     let lines = "echo a | storework --ttl 6s job -- sh task & await id; kill -STOP $!
-        echo a | storework job -- sh -c 'test -e /proc/$(cat id) || echo gone'; kill -CONT $!; wait $!";
+        echo 'test -e /proc/$(cat id) || echo gone' >new; mv new task
+        echo a | storework job -- sh task; kill -CONT $!; wait $!";
     assert_eq!(with_task(STUBBORN).script(0, lines).0, "gone\n");
 }
 

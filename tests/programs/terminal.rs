@@ -250,6 +250,27 @@ fn a_watched_status_says_that_it_is_old_while_the_node_hangs() {
 }
 
 #[test]
+fn waiting_for_a_job_shows_a_bar_with_an_estimate() {
+    let node = NodeProcess::start_bootstrap("storeserver");
+    let directory = tempfile::tempdir().unwrap();
+    let script = format!(
+        "cd {}; until [ -e {{}} ]; do sleep 0.02; done",
+        directory.path().display()
+    );
+    let start = |words: &[&str]| {
+        OnTerminal::start("storework", &[&["-h", node.at(), "job"], words].concat())
+    };
+    let worker = start(&["-j", "2", "--shell", &script, ":::", "a", "b"]);
+    worker.wait_for("] 0/2, 2 running here");
+    let mut waiter = start(&["--wait"]);
+    waiter.wait_for("] 0/2, 2 running on 1 worker");
+    std::fs::write(directory.path().join("a"), "").unwrap();
+    waiter.wait_for("s remaining");
+    std::fs::write(directory.path().join("b"), "").unwrap();
+    assert!(waiter.child.wait().unwrap().success());
+}
+
+#[test]
 fn a_worker_shows_a_bar_with_an_estimate_until_ctrl_c() {
     let node = NodeProcess::start_bootstrap("storeserver");
     let list = tempfile::NamedTempFile::new().unwrap();

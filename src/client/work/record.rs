@@ -1,107 +1,258 @@
-//! `Record`: the state of one task, as the store holds it.
+//! `Record`: the tasks of one name, as the store holds them.
 //!
-//! Format 1 is one line of text, `1 STATE FAILURES [WORKER [REASON]]`. An example is
-//! `1 failed 3 db2:4711:5f0c9a31be72 exit status 1`.
+//! Format 2 is the word `2` and the record as JSON. Format 1, which is only read, is one task as a line of text:
+//! `1 STATE FAILURES [SESSION [REASON]]`.
 
-const FORMAT: &str = "1";
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-/// How far a task has got.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum State {
-    /// The task waits, and only one worker has listed it.
-    Listed,
-    /// The task waits, and several workers may be able to run it.
-    Shared,
-    /// A worker has claimed the task. If that worker's session has ended, the task waits again.
-    Running,
-    /// The task has succeeded.
-    Done,
-    /// The last attempt at the task has failed.
-    Failed,
+use super::files::Fingerprint;
+
+const FORMAT: &str = "2 ";
+
+/// Returns the values in the name of a task. A name has several values if the list has columns.
+pub fn values(name: &[u8]) -> impl Iterator<Item = &[u8]> {
+    name.split(|byte| *byte == 0)
 }
 
-impl State {
-    fn name(self) -> &'static str {
-        match self {
-            State::Listed => "listed",
-            State::Shared => "shared",
-            State::Running => "running",
-            State::Done => "done",
-            State::Failed => "failed",
-        }
-    }
-
-    fn named(name: &str) -> Option<State> {
-        use State::{Done, Failed, Listed, Running, Shared};
-        [Listed, Shared, Running, Done, Failed]
-            .into_iter()
-            .find(|state| state.name() == name)
-    }
+/// The value of a name's key.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The number of the first worker that has listed the name, and the name's position in that list.
+    pub order: Option<(u64, usize)>,
+    /// One task for each different file that the name stands for.
+    pub tasks: Vec<Task>,
 }
 
-/// The value of a task's key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Record {
+/// The work on one name, or on one of the files with that name.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Task {
     /// How far the task has got.
     pub state: State,
     /// The number of attempts that have failed.
+    #[serde(default, skip_serializing_if = "is_default")]
     pub failures: u32,
-    /// The id of the session that has claimed the task last, or else of the session to whose share it belongs.
-    /// It is empty if there is neither.
-    pub worker: String,
-    /// Why that session's attempt has failed. It is empty otherwise.
+    /// The file of the latest attempt, or else of the first machine that has listed one.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) file: Option<Fingerprint>,
+    pub(super) listings: Vec<Listing>,
+}
+
+/// How far a task has got.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum State {
+    /// Nobody has claimed the task.
+    #[default]
+    Waiting,
+    /// A session has claimed the task. When a record is read, a claim without a lock becomes `Abandoned`.
+    Running {
+        /// The id of the session.
+        session: String,
+        /// The inode of the task's file.
+        inode: Option<u64>,
+    },
+    /// The task waits again, because this session has ended. Its result still counts if it comes before a new claim.
+    Abandoned(String),
+    /// The task has succeeded, or its last attempt has failed.
+    Finished(Run),
+}
+
+/// The attempt that has finished a task.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Run {
+    /// The id of the worker's session.
+    pub session: String,
+    /// The position of the command in [`Plan::commands`](super::Plan::commands). Format 1 has none.
+    pub command: Option<usize>,
+    /// The start in milliseconds since 1970.
+    pub started: u64,
+    /// The duration in milliseconds.
+    pub millis: u64,
+    /// Why the attempt has failed, if it has.
+    #[serde(skip_serializing_if = "is_default")]
+    pub failure: Option<Failure>,
+    /// What the command has printed. Format 1 does not know that.
+    pub output: Option<Output>,
+    /// A random number that the tasks of one command line share, if there were several.
+    #[serde(skip_serializing_if = "is_default")]
+    pub group: Option<u64>,
+    /// The stamp of the file after the attempt, if it has changed during the attempt.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) altered: Option<u64>,
+}
+
+/// How an attempt has failed.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The command's exit status. It is 0 after a signal, and -1 if there is none for another reason.
+    pub status: i16,
+    /// The signal that has ended the command, or 0.
+    pub signal: u8,
+    /// An explanation for people, without control characters.
     pub reason: String,
 }
 
+/// The sizes of a task's stdout and stderr, and the place that holds one after the other.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Output {
+    /// The bytes of stdout.
+    pub stdout: u64,
+    /// The bytes of stderr.
+    pub stderr: u64,
+    pub(super) kept: Kept,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Kept {
+    Here(String),
+    /// In the chunks with this id.
+    Chunks(u64),
+    Nowhere,
+}
+
+/// Says that a worker can run a task.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Listing {
+    /// The number that the plan has given to the worker.
+    pub worker: u64,
+    pub host: String,
+    /// A hash of the worker's directory if the name is relative. A later worker with the same host and directory
+    /// sees the same file, so another stamp means that the file has changed.
+    pub directory: u32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub file: Option<Fingerprint>,
+    /// The number of this worker's attempts that have failed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub failures: u32,
+}
+
 impl Record {
-    /// Returns the record of a task that nobody has attempted.
-    pub(super) fn new(state: State) -> Record {
-        Record {
-            state,
-            failures: 0,
-            worker: String::new(),
-            reason: String::new(),
-        }
+    pub fn encode(&self) -> Vec<u8> {
+        encode(FORMAT, self)
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let Record {
-            state,
-            failures,
-            worker,
-            reason,
-        } = self;
-        let line = format!("{FORMAT} {} {failures} {worker} {reason}", state.name());
-        line.trim_end().into()
+    pub fn decode(value: &[u8]) -> Option<Record> {
+        let record = decode(FORMAT, value).or_else(|| Record::decode_format_1(value))?;
+        record
+            .tasks
+            .iter()
+            .all(Task::is_printable)
+            .then_some(record)
     }
 
-    pub(super) fn decode(value: &[u8]) -> Option<Record> {
-        let line = str::from_utf8(value).ok()?;
-        let mut fields = line.splitn(5, ' ');
-        // The fields are printed on terminals.
-        if fields.next()? != FORMAT || line.contains(char::is_control) {
-            return None;
-        }
+    fn decode_format_1(value: &[u8]) -> Option<Record> {
+        let mut fields = str::from_utf8(value)
+            .ok()?
+            .strip_prefix("1 ")?
+            .splitn(4, ' ');
+        let (state, failures) = (fields.next()?, fields.next()?.parse().ok()?);
+        let [session, reason] = [(); 2].map(|()| String::from(fields.next().unwrap_or_default()));
+        let state = match state {
+            "listed" | "shared" => State::Waiting,
+            "running" => State::Running {
+                session,
+                inode: None,
+            },
+            "done" | "failed" => State::Finished(Run {
+                session,
+                failure: (state == "failed").then_some(Failure::without_status(reason)),
+                ..Run::default()
+            }),
+            _ => return None,
+        };
         Some(Record {
-            state: State::named(fields.next()?)?,
-            failures: fields.next()?.parse().ok()?,
-            worker: fields.next().unwrap_or_default().into(),
-            reason: fields.next().unwrap_or_default().into(),
+            order: None,
+            tasks: vec![Task {
+                state,
+                failures,
+                ..Task::default()
+            }],
         })
     }
 
-    pub(super) fn is_claim_of(&self, session: &str) -> bool {
-        self.state == State::Running && self.worker == session
+    /// Returns the task that `session` has claimed, even if the session has ended since.
+    pub fn claim_of(&mut self, session: &str) -> Option<&mut Task> {
+        let is_claimed = |task: &&mut Task| task.run().is_none() && task.session() == Some(session);
+        self.tasks.iter_mut().find(is_claimed)
     }
 }
 
-/// What a worker has found out about a task.
-#[derive(Clone)]
-pub(super) struct Observation {
-    pub record: Record,
-    pub version: i64,
-    /// True if the session that the record names still had its lock after the record was read.
-    pub is_worker_alive: bool,
+impl Task {
+    /// Returns the attempt that has finished the task.
+    pub fn run(&self) -> Option<&Run> {
+        match &self.state {
+            State::Finished(run) => Some(run),
+            _ => None,
+        }
+    }
+
+    /// Returns how the last attempt has failed, if no further attempt follows.
+    pub fn failure(&self) -> Option<&Failure> {
+        self.run()?.failure.as_ref()
+    }
+
+    /// Returns the id of the session that has claimed or finished the task.
+    pub fn session(&self) -> Option<&str> {
+        match &self.state {
+            State::Waiting => None,
+            State::Running { session, .. } | State::Abandoned(session) => Some(session),
+            State::Finished(run) => Some(&run.session),
+        }
+    }
+
+    /// Returns the hosts that have listed the task, in sorted order.
+    pub fn hosts(&self) -> Vec<&str> {
+        let mut hosts = Vec::from_iter(self.listings.iter().map(|listing| &listing.host[..]));
+        hosts.sort_unstable();
+        hosts.dedup();
+        hosts
+    }
+
+    /// Makes the task wait again if it has failed.
+    pub(super) fn reset_if_failed(&mut self) {
+        if self.failure().is_some() {
+            (self.state, self.failures) = (State::Waiting, 0);
+            self.listings
+                .iter_mut()
+                .for_each(|listing| listing.failures = 0);
+        }
+    }
+
+    /// Returns true if the texts that are printed on terminals have no control characters.
+    fn is_printable(&self) -> bool {
+        let hosts = self.listings.iter().map(|listing| &listing.host[..]);
+        let reason = self.failure().map(|failure| &failure.reason[..]);
+        let mut texts = hosts.chain(self.session()).chain(reason);
+        !texts.any(|text| text.contains(char::is_control))
+    }
+}
+
+impl Failure {
+    /// Returns a failure in which the command has neither exited nor died of a signal.
+    pub fn without_status(reason: String) -> Failure {
+        Failure {
+            status: -1,
+            signal: 0,
+            reason,
+        }
+    }
+}
+
+/// Returns `format`, followed by `value` as JSON.
+pub(super) fn encode(format: &str, value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::from(format);
+    serde_json::to_writer(&mut bytes, value).expect("the keys of all maps are strings");
+    bytes
+}
+
+pub(super) fn decode<T: DeserializeOwned>(format: &str, value: &[u8]) -> Option<T> {
+    serde_json::from_slice(value.strip_prefix(format.as_bytes())?).ok()
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 #[cfg(test)]
@@ -109,29 +260,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_of_format_1_are_read_and_written_unchanged() {
-        for (line, state, failures, worker, reason) in [
-            ("1 listed 0 a:1:f", State::Listed, 0, "a:1:f", ""),
-            ("1 shared 0", State::Shared, 0, "", ""),
-            ("1 running 1 a:1:f", State::Running, 1, "a:1:f", ""),
-            ("1 done 0 a:1:f", State::Done, 0, "a:1:f", ""),
-            (
-                "1 failed 3 a:1:f exit status 1",
-                State::Failed,
-                3,
-                "a:1:f",
-                "exit status 1",
-            ),
-        ] {
-            let record = Record {
-                state,
-                failures,
-                worker: worker.into(),
-                reason: reason.into(),
-            };
-            assert_eq!(record.encode(), line.as_bytes());
-            assert_eq!(Record::decode(line.as_bytes()), Some(record));
-        }
+    fn records_of_format_1_are_read() {
+        let task = |line: &str| Record::decode(line.as_bytes()).unwrap().tasks.remove(0);
+        assert_eq!(task("1 listed 0 a:1:f"), Task::default());
+        assert_eq!(task("1 shared 0"), Task::default());
+        let running = task("1 running 1 a:1:f");
+        assert_eq!(
+            (running.session(), running.run(), running.failures),
+            (Some("a:1:f"), None, 1)
+        );
+        assert_eq!(task("1 done 0 a:1:f").run().unwrap().failure, None);
+        let failed = task("1 failed 3 a:1:f exit status 1");
+        assert_eq!(
+            (&failed.failure().unwrap().reason[..], failed.failures),
+            ("exit status 1", 3)
+        );
+    }
+
+    #[test]
+    fn records_of_format_2_are_read_and_written_unchanged() {
+        let value = concat!(
+            r#"2 {"order":[1,7],"tasks":[{"state":"waiting","listings":[{"worker":1,"host":"a","directory":0}]},"#,
+            r#"{"state":{"running":{"session":"a:1:f","inode":5}},"listings":[]},"#,
+            r#"{"state":{"abandoned":"a:1:f"},"listings":[]},"#,
+            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#""output":{"stdout":1,"stderr":0,"kept":{"here":"\n"}}}},"listings":[]},"#,
+            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#""output":{"stdout":1,"stderr":0,"kept":"nowhere"}}},"listings":[]},"#,
+            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
+            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"group":8,"altered":9}},"failures":1,"#,
+            r#""file":{"stamp":1,"sample":2,"digest":3},"#,
+            r#""listings":[{"worker":2,"host":"b","directory":6,"file":{"stamp":1,"sample":2},"failures":1}]}]}"#,
+        );
+        let record = Record::decode(value.as_bytes()).unwrap();
+        assert_eq!(str::from_utf8(&record.encode()), Ok(value));
     }
 
     #[test]
@@ -140,9 +303,11 @@ mod tests {
             "",
             "apple",
             "2 done 0",
+            r#"3 {"tasks":[]}"#,
             "1 done",
             "1 lost 0",
             "1 done 0 \x1b[2J",
+            r#"2 {"tasks":[{"state":{"abandoned":"\u001b[2J"},"listings":[]}]}"#,
         ] {
             assert_eq!(Record::decode(value.as_bytes()), None, "{value}");
         }

@@ -53,6 +53,11 @@ impl Session {
         process.parse().ok()
     }
 
+    /// Returns the host that has opened the session `id`.
+    pub fn host_of(id: &str) -> &str {
+        id.split(':').next().unwrap_or_default()
+    }
+
     /// Returns how long a task may take to stop, in a session with this time to live.
     pub fn grace(ttl: Duration) -> Duration {
         MAX_GRACE.min(ttl / GRACE_DIVISOR)
@@ -81,6 +86,6 @@ impl Session {
     }
 }
 
-fn host() -> String {
+pub(super) fn host() -> String {
     sys::host_name().replace(|letter: char| !letter.is_ascii_graphic(), "-")
 }

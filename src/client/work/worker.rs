@@ -1,183 +1,206 @@
-//! `Worker`: claims the tasks of one list, has them run, and records their results.
+//! `Worker`: the threads that work on the tasks of one list.
 //!
-//! One thread [adds](Worker::add) the names, each [`Slot`] has a thread that runs one task at a time, and the
-//! caller of [`Worker::run`] watches the tasks of other workers. They share nothing but the [`Backlog`].
+//! ```text
+//! the caller of `add` → Backlog ⇄ the caller of `run`, as the Clerk ⇄ Desk ⇄ a thread for each Slot
+//! ```
 
-use std::slice;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::env;
+use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use log::warn;
-
-use super::backlog::{Backlog, Entry, Index, Progress};
+use super::backlog::{Backlog, Entry, Progress};
+use super::clerk::{Clerk, Office};
+use super::desk::Desk;
+use super::files::Files;
 use super::job::Job;
-use super::record::{Observation, Record, State};
-use super::session::Session;
-use super::shares::Lister;
+use super::listing::{Lister, Priority, Standing};
+use super::outages::Outages;
+use super::plan::{Command, Halt, Plan};
+use super::record::{Record, Task, values};
+use super::session::{self, Session};
+use super::slot::{Shift, Slot};
 use crate::base::error::Error;
-use crate::base::retry::jittered;
-use crate::base::shutdown::Shutdown;
-use crate::client::Conditional;
-use crate::client::refusals::is_final;
-use crate::sys::{Condvar, Instant, Mutex, random_bits, thread};
+use crate::hashing::rendezvous::hash;
+use crate::sys::{Condvar, Instant, Mutex, thread};
 
-/// The fewest and the most records that are read at a time after a claim has failed.
-const MIN_READ_AHEAD: usize = 64;
-const MAX_READ_AHEAD: usize = 16_384;
-
-/// How many waiting tasks a worker that follows the progress of others reads at a time.
-const SURVEY: usize = 2_000;
-
-/// The pause between two looks at the tasks of other workers, and what each task that was read adds to it.
-const POLL_PAUSE: Duration = Duration::from_millis(100);
-const POLL_PAUSE_PER_TASK: Duration = Duration::from_micros(250);
-
-/// The pause before a call that has failed is repeated.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// An idle worker replaces a session of this age, so that no workers wait for each other forever. They could if the
-/// store has lost their results and shows their old claims again, which is possible with `--sync interval`.
-const MAX_IDLE_SESSION: Duration = Duration::from_mins(1);
-
-/// A worker that leaves the retries to its peers replaces its session at this age. If the tasks fail everywhere, all
-/// workers wait for each other, until the end of a session lets them go on.
-const MAX_YIELDING_SESSION: Duration = Duration::from_secs(2);
+/// Names are registered at least this often, however slow their files are to examine.
+const EXAMINATION_TIME: Duration = Duration::from_millis(200);
 
 /// The options of a worker.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Settings {
+    /// The command, which the job must have [adopted](Job::adopt).
+    pub command: Command,
+    /// The rule for halting, if it should replace the job's present rule.
+    pub halt: Option<Halt>,
     /// The time after which the claims of a dead worker end.
     pub ttl: Duration,
     /// How often a task that has failed is run again.
     pub retries: u32,
     /// True if the tasks that have failed before this worker lists them should run again.
     pub resets_failed: bool,
+    /// The most bytes of output that the store keeps for the job.
+    pub max_output: u64,
     /// How long a call is repeated before the worker gives up.
     pub max_outage: Duration,
     /// True if [`Worker::progress`] should keep up with the work of others, which costs reads.
     pub follows_progress: bool,
 }
 
-/// One attempt at a task.
-pub struct Task<'a> {
-    /// The name from the worker's list.
-    pub name: &'a [u8],
-    /// A fencing token, which is larger than the token of every earlier attempt at this task.
-    pub token: i64,
-    /// True if a failure of this attempt is final.
-    pub is_last_attempt: bool,
-    /// The session that has claimed the task.
-    pub session: &'a Session,
-}
-
-/// How an attempt has ended.
-pub enum Outcome {
-    /// The task has succeeded.
-    Done,
-    /// The task has failed for this reason, which has no control characters.
-    Failed(String),
-    /// The task was stopped because its session has ended. That does not count as a failure.
-    Stopped,
-}
-
-/// A place in which one task runs at a time.
-pub trait Slot: Send {
-    /// Runs a task. It must be stopped if its session has ended, and be gone before the session has no time left.
-    ///
-    /// # Errors
-    /// An error says that this machine cannot run tasks. The worker then gives its tasks back and ends.
-    fn run(&mut self, task: &Task<'_>) -> Result<Outcome, Error>;
-
-    /// Passes on the output of the task that has just ended. The result is recorded only afterwards, so a crash can
-    /// repeat output, but cannot lose it.
-    ///
-    /// # Errors
-    /// An error has the same effect as in [`run`](Slot::run).
-    fn publish(&mut self) -> Result<(), Error>;
-}
-
 /// Works on the tasks of one list, together with the other workers of the job.
 pub struct Worker {
-    job: Job,
+    office: Office,
     settings: Settings,
-    /// Never held during a call.
-    backlog: Mutex<Backlog>,
-    /// Notified when tasks may have been queued, and when a session begins or ends.
-    has_work: Condvar,
-    /// Notified when the list is finished or the worker is stopped.
-    may_end: Condvar,
-    stop: Shutdown,
+    /// Notified when the office gets its first lister, and when the worker is stopped.
+    has_enrolled: Condvar,
     /// The error that has stopped the worker.
     error: Mutex<Option<Error>>,
-    /// Held by the slot that reads ahead, because other slots would read the same records.
-    reading_ahead: Mutex<()>,
-    is_outage_reported: AtomicBool,
-    is_loss_reported: AtomicBool,
 }
 
 impl Worker {
     /// Creates a worker with an empty list.
     pub fn new(job: Job, settings: Settings) -> Worker {
         Worker {
-            job,
+            office: Office {
+                job,
+                outages: Outages::new(settings.max_outage),
+                backlog: Mutex::new(Backlog::default()),
+                desk: Desk::new(),
+                lister: Mutex::new(None),
+            },
             settings,
-            backlog: Mutex::new(Backlog::new(random_bits() as u64)),
-            has_work: Condvar::new(),
-            may_end: Condvar::new(),
-            stop: Shutdown::new(),
+            has_enrolled: Condvar::new(),
             error: Mutex::new(None),
-            reading_ahead: Mutex::new(()),
-            is_outage_reported: AtomicBool::new(false),
-            is_loss_reported: AtomicBool::new(false),
         }
     }
 
+    /// Returns the job.
+    pub fn job(&self) -> &Job {
+        &self.office.job
+    }
+
     /// Appends names to the list. A name that is listed twice counts once. Waits until another thread has called
-    /// [`run`](Worker::run).
+    /// [`run`](Worker::run). Only one thread may add names.
     ///
     /// # Errors
     /// Fails if the list is too large, or if the store refuses the names or stays unavailable.
     pub fn add(&self, names: Vec<Vec<u8>>) -> Result<(), Error> {
-        let mut backlog = self.backlog.lock();
-        while backlog.session.is_empty() && !self.stop.is_requested() {
-            self.has_work.wait_for(&mut backlog, POLL_PAUSE);
+        let Office {
+            job,
+            outages,
+            backlog,
+            desk,
+            ..
+        } = &self.office;
+        let mut entries = backlog.lock().admit(names)?;
+        let mut records = outages.retry(|| job.read(&names_of(&entries)))?;
+        while !entries.is_empty()
+            && let Some(lister) = self.lister()
+        {
+            let (began, mut count) = (Instant::now(), 0);
+            for (entry, stored) in entries.iter_mut().zip(&records) {
+                entry.input = Files::among(values(&entry.name))
+                    .examine(lister.known(&stored.record, &entry.name));
+                count += 1;
+                if began.elapsed() > EXAMINATION_TIME {
+                    break;
+                }
+            }
+            let examined = Vec::from_iter(entries.drain(..count));
+            let read = Vec::from_iter(records.drain(..count));
+            let list = |at: usize, record: &mut Record| {
+                let (standing, task) = self.list(&lister, record, &examined[at]);
+                (
+                    standing,
+                    task.session()
+                        .is_some_and(|id| !lister.plan.sessions.contains_key(id)),
+                )
+            };
+            let listed =
+                outages.retry(|| job.change_all(&names_of(&examined), read.clone(), list))?;
+            let mut backlog = backlog.lock();
+            for (entry, (standing, is_from_earlier_run)) in examined.into_iter().zip(listed) {
+                backlog.append(entry, standing, is_from_earlier_run);
+            }
+            desk.wake_clerk();
         }
-        if self.stop.is_requested() {
-            return Ok(());
-        }
-        let lister = Lister {
-            session: backlog.session.clone(),
-            resets_failed: self.settings.resets_failed,
-        };
-        let names = backlog.deduplicate(names)?;
-        drop(backlog);
-        let before = self.retrying(|| self.job.read(&names))?;
-        let seen = self.retrying(|| self.job.register(&names, before.clone(), &lister))?;
-        let mut backlog = self.backlog.lock();
-        // Registering may have replaced the only mention of a peer.
-        for earlier in &before {
-            backlog.note_peer(earlier);
-        }
-        for (name, seen) in names.into_iter().zip(seen) {
-            backlog.append(name, seen);
-        }
-        self.has_work.notify_all();
         Ok(())
+    }
+
+    /// Returns the names that [`add`](Worker::add) would leave to be run. It writes nothing, and needs no session.
+    ///
+    /// # Errors
+    /// Fails in the same cases as `add`.
+    pub fn preview(&self, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
+        let Office {
+            job,
+            outages,
+            backlog,
+            ..
+        } = &self.office;
+        let entries = backlog.lock().admit(names)?;
+        let plan = outages.retry(|| job.plan())?;
+        let lister = new_lister(plan.newest + 1, String::new(), plan);
+        let read = outages.retry(|| job.read(&names_of(&entries)))?;
+        let mut unfinished = Vec::new();
+        for (mut entry, mut stored) in entries.into_iter().zip(read) {
+            let files = Files::among(values(&entry.name));
+            entry.input = files.examine(lister.known(&stored.record, &entry.name));
+            let (mut standing, _) = self.list(&lister, &mut stored.record, &entry);
+            if let (Standing::Queued(Priority::Compare), Some(input)) =
+                (&standing, &mut entry.input)
+            {
+                input.fingerprint.digest = files.digest(|| false);
+                (standing, _) = self.list(&lister, &mut stored.record, &entry);
+            }
+            if !matches!(standing, Standing::Done | Standing::Failed(_)) {
+                unfinished.push(entry.name.to_vec());
+            }
+        }
+        Ok(unfinished)
+    }
+
+    fn list<'a>(
+        &self,
+        lister: &Lister,
+        record: &'a mut Record,
+        entry: &Entry,
+    ) -> (Standing, &'a Task) {
+        let task = lister.list(record, entry.item());
+        if self.settings.resets_failed && task.failure().is_some() {
+            task.reset_if_failed();
+            lister.enter(task, entry.item());
+        }
+        (lister.standing(task, entry.item()), task)
+    }
+
+    /// Waits for the first session. Returns `None` if the worker is stopped.
+    fn lister(&self) -> Option<Lister> {
+        let (mut lister, stop) = (self.office.lister.lock(), &self.office.outages.stop);
+        self.has_enrolled.wait_while(&mut lister, |lister| {
+            lister.is_none() && !stop.is_requested()
+        });
+        if stop.is_requested() {
+            None
+        } else {
+            lister.clone()
+        }
     }
 
     /// Declares that the list has ended.
     pub fn close(&self) {
-        self.backlog.lock().close();
-        self.may_end.notify_all();
+        self.office.backlog.lock().close();
+        self.office.desk.wake_clerk();
     }
 
     /// Makes [`run`](Worker::run) stop the running tasks, give them back, and return.
     pub fn stop(&self) {
-        self.stop.request();
-        // Taking the lock ensures that `run` does not miss this notification.
-        drop(self.backlog.lock());
-        self.may_end.notify_all();
+        self.office.outages.stop.request();
+        self.office.desk.wake_clerk();
+        // Taking the lock ensures that `add` does not miss this notification.
+        drop(self.office.lister.lock());
+        self.has_enrolled.notify_all();
     }
 
     /// Like [`stop`](Worker::stop), but `run` returns the first such error.
@@ -188,302 +211,149 @@ impl Worker {
 
     /// Counts the tasks on the list.
     pub fn progress(&self) -> Progress {
-        self.backlog.lock().progress()
+        let running = self.office.desk.busy();
+        Progress {
+            running,
+            ..self.office.backlog.lock().progress()
+        }
     }
 
-    /// Returns the names and records of the tasks on the list that have failed, on any machine.
-    pub fn failures(&self) -> Vec<(Vec<u8>, Record)> {
-        let backlog = self.backlog.lock();
-        let failed = backlog.failed().iter();
-        failed
-            .map(|(index, record)| (backlog.name(*index).to_vec(), record.clone()))
-            .collect()
+    /// Returns the names and the tasks on the list that have failed, on any machine.
+    pub fn failures(&self) -> Vec<(Vec<u8>, Task)> {
+        self.office.backlog.lock().failures()
     }
 
-    /// Runs tasks until every task on the list has finished on some machine, or until the worker is stopped.
+    /// Runs tasks until every task on the list has finished on some machine, until the job is halted, or until the
+    /// worker is stopped. Returns the plan as the worker has last seen it.
     ///
     /// # Errors
-    /// Fails if a slot does, or if the store refuses a call or stays unavailable.
-    pub fn run(&self, slots: &mut [impl Slot]) -> Result<(), Error> {
-        while !self.stop.is_requested() {
-            match self.retrying(|| self.job.open_session(self.settings.ttl, &self.stop)) {
-                Ok(session) => self.run_session(&session, slots),
+    /// Fails if a slot does, if the job has another command, or if the store refuses a call or stays unavailable.
+    pub fn run(&self, slots: &mut [impl Slot]) -> Result<Plan, Error> {
+        let Office { job, outages, .. } = &self.office;
+        let (mut previous, mut plan) = (None, Plan::default());
+        while !outages.stop.is_requested() {
+            let enrolled = outages
+                .retry(|| job.open_session(self.settings.ttl, &outages.stop))
+                .and_then(|session| {
+                    let lister = outages.retry(|| self.enroll(&session))?;
+                    Ok((session, lister))
+                });
+            match enrolled {
+                Ok((session, lister)) => {
+                    // The sessions overlap, or others could find the job without workers and take it for finished.
+                    plan = self.run_session(previous.insert(session), lister, slots);
+                }
                 Err(error) => self.fail(error),
             }
         }
-        self.error.lock().take().map_or(Ok(()), Err)
+        self.error.lock().take().map_or(Ok(plan), Err)
     }
 
-    /// Returns when the session has ended and none of its tasks runs any more.
-    fn run_session(&self, session: &Session, slots: &mut [impl Slot]) {
-        self.backlog.lock().session = session.id.clone();
-        self.has_work.notify_all();
+    /// Enters a session into the plan. The first session also gets the worker its number, and applies its settings.
+    fn enroll(&self, session: &Session) -> Result<Lister, Error> {
+        let Settings {
+            command,
+            halt,
+            resets_failed,
+            ..
+        } = &self.settings;
+        let earlier = self
+            .office
+            .lister
+            .lock()
+            .as_ref()
+            .map(|lister| lister.worker);
+        let (plan, worker) = self.office.job.change_plan(|plan| {
+            // The store may have lost the plan.
+            let is_new = plan.commands.is_empty();
+            if is_new {
+                plan.commands.push(command.clone());
+            }
+            if plan.commands.last() != Some(command) {
+                return Err(Error::Usage(
+                    "another worker has given this job another command; use that one, or another job name".into(),
+                ));
+            }
+            if earlier.is_none() || is_new {
+                if *resets_failed || halt.is_some() && *halt != plan.halt {
+                    plan.resume();
+                }
+                plan.halt = halt.or(plan.halt);
+            }
+            let worker = earlier.unwrap_or(plan.newest + 1);
+            plan.newest = plan.newest.max(worker);
+            plan.sessions.insert(session.id.clone(), worker);
+            Ok(worker)
+        })?;
+        let lister = new_lister(worker, session.id.clone(), plan);
+        *self.office.lister.lock() = Some(lister.clone());
+        self.has_enrolled.notify_all();
+        Ok(lister)
+    }
+
+    /// Returns the latest plan when the session has ended and none of its tasks runs any more.
+    fn run_session(&self, session: &Session, lister: Lister, slots: &mut [impl Slot]) -> Plan {
+        let Office {
+            job, outages, desk, ..
+        } = &self.office;
+        let shift = Shift {
+            job,
+            outages,
+            session,
+            command: lister.plan.commands.len() - 1,
+            retries: self.settings.retries,
+            max_output: self.settings.max_output,
+            has_warned: AtomicBool::new(false),
+        };
+        let mut clerk = Clerk::new(
+            &self.office,
+            session,
+            lister,
+            slots.len(),
+            self.settings.command.group,
+        );
+        let report = |result: Result<(), Error>| result.unwrap_or_else(|error| self.fail(error));
+        let keep_busy = |slot: &mut _| {
+            while let Some(assignment) = desk.next() {
+                desk.report(shift.work(assignment, slot).unwrap_or_else(|error| {
+                    self.fail(error);
+                    Vec::new()
+                }));
+            }
+        };
+        desk.open();
         thread::scope(|scope| {
             let mut threads = Vec::new();
             for slot in slots {
-                match thread::Builder::new().spawn_scoped(scope, || self.keep_busy(slot, session)) {
+                match thread::Builder::new().spawn_scoped(scope, || keep_busy(slot)) {
                     Ok(thread) => threads.push(thread),
                     Err(error) => self.fail(Error::Io(error)),
                 }
             }
-            if let Err(error) = self.watch_others(session) {
-                self.fail(error);
-            }
-            // Taking the lock ensures that no slot misses this notification.
-            drop(self.backlog.lock());
-            self.has_work.notify_all();
+            report(clerk.serve(self.settings.follows_progress));
+            desk.close();
+            // The results so far should not wait for the tasks that are slow to stop.
+            report(clerk.finish());
             for thread in threads {
                 thread.join().expect("a slot does not panic");
             }
+            report(clerk.finish());
         });
+        clerk.into_plan()
     }
+}
 
-    /// Polls the other workers and their tasks until the session ends. Stops the worker when its list is finished.
-    fn watch_others(&self, session: &Session) -> Result<(), Error> {
-        let (began, mut surveyed) = (Instant::now(), 0);
-        while !session.has_ended() {
-            let backlog = self.backlog.lock();
-            let mut watched = backlog.running_elsewhere();
-            if self.settings.follows_progress || backlog.is_yielding() {
-                let queued = backlog.queued_from(surveyed, SURVEY);
-                surveyed = queued.get(SURVEY - 1).map_or(0, |last| last + 1);
-                watched.extend(queued);
-            }
-            drop(backlog);
-            self.refresh(&watched)?;
-            self.refresh_peers()?;
-
-            let mut backlog = self.backlog.lock();
-            let max_age = if backlog.is_yielding() {
-                MAX_YIELDING_SESSION
-            } else {
-                MAX_IDLE_SESSION
-            };
-            let is_outdated = backlog.is_idle() && began.elapsed() > max_age;
-            if !backlog.is_finished() && !is_outdated {
-                if !session.has_ended() {
-                    let pause = POLL_PAUSE + POLL_PAUSE_PER_TASK * watched.len() as u32;
-                    self.may_end.wait_for(&mut backlog, pause);
-                }
-                continue;
-            }
-            // Somebody may have asked for the failed tasks to be retried.
-            let failed = Vec::from_iter(backlog.failed().keys().copied());
-            drop(backlog);
-            self.refresh(&failed)?;
-            let backlog = self.backlog.lock();
-            if backlog.is_finished() {
-                self.stop.request();
-            } else if backlog.is_idle() {
-                session.end();
-            }
-        }
-        Ok(())
+fn new_lister(worker: u64, session: String, plan: Plan) -> Lister {
+    let directory = env::current_dir().unwrap_or_default();
+    Lister {
+        worker,
+        session,
+        host: session::host(),
+        directory: hash(directory.as_os_str().as_bytes()) as u32,
+        plan,
     }
+}
 
-    /// Forgets the peers whose sessions have ended.
-    fn refresh_peers(&self) -> Result<(), Error> {
-        let peers = self.backlog.lock().peers.clone();
-        if peers.is_empty() {
-            return Ok(());
-        }
-        let alive = self.retrying(|| self.job.with_locks(peers.clone()))?;
-        for id in peers.difference(&alive) {
-            self.backlog.lock().peers.remove(id);
-            self.has_work.notify_all();
-        }
-        Ok(())
-    }
-
-    /// Runs one task after another in `slot`, until the session ends.
-    fn keep_busy(&self, slot: &mut impl Slot, session: &Session) {
-        let mut backlog = self.backlog.lock();
-        while !session.has_ended() {
-            let Some((index, entry)) = backlog.take() else {
-                self.has_work.wait_while(&mut backlog, |backlog| {
-                    !backlog.has_task() && !session.has_ended()
-                });
-                continue;
-            };
-            drop(backlog);
-            let seen = match self.attempt(&entry, slot, session) {
-                Ok(seen) => seen,
-                Err(error) => return self.fail(error),
-            };
-            backlog = self.backlog.lock();
-            backlog.put_back(index, seen);
-            // A success may have ended the wait of the other slots for retries.
-            if backlog.has_task() {
-                self.has_work.notify_all();
-            }
-            if backlog.is_finished() {
-                self.may_end.notify_all();
-            }
-        }
-    }
-
-    /// Tries to claim a task, and runs it. Returns the task's state afterwards.
-    fn attempt(
-        &self,
-        entry: &Entry,
-        slot: &mut impl Slot,
-        session: &Session,
-    ) -> Result<Observation, Error> {
-        let name = &entry.name;
-        let mut record = Record {
-            failures: entry.failures,
-            worker: session.id.clone(),
-            ..Record::new(State::Running)
-        };
-        let claimed = self.retrying(|| self.job.write(name, &record, entry.version))?;
-        let Conditional::Written(version) = claimed else {
-            self.read_ahead(session)?;
-            return self.read(name);
-        };
-        let task = Task {
-            name,
-            token: version,
-            is_last_attempt: entry.failures >= self.settings.retries,
-            session,
-        };
-        // The claim may have taken longer than the session has lasted.
-        let outcome = if session.has_ended() {
-            Outcome::Stopped
-        } else {
-            slot.run(&task)?
-        };
-        match outcome {
-            Outcome::Stopped => {
-                return Ok(Observation {
-                    record,
-                    version,
-                    is_worker_alive: true,
-                });
-            }
-            Outcome::Done => {
-                self.backlog.lock().note_success();
-                record.state = State::Done;
-            }
-            Outcome::Failed(reason) => {
-                self.backlog.lock().note_failure();
-                record.state = if task.is_last_attempt {
-                    State::Failed
-                } else if entry.is_exclusive {
-                    State::Listed
-                } else {
-                    State::Shared
-                };
-                (record.failures, record.reason) = (record.failures.saturating_add(1), reason);
-            }
-        }
-        // A task may finish while its worker is suspended. The result counts unless the task has been taken over.
-        if session.time_left().is_zero() {
-            let seen = self.read(name)?;
-            if !seen.record.is_claim_of(&session.id) {
-                return Ok(seen);
-            }
-        }
-        slot.publish()?;
-        self.replace_claim(name, version, record)
-    }
-
-    /// Writes the result of a task, unless another worker has taken it over. This works after the session's end too.
-    fn replace_claim(
-        &self,
-        name: &Arc<[u8]>,
-        mut version: i64,
-        mut record: Record,
-    ) -> Result<Observation, Error> {
-        loop {
-            if let Conditional::Written(version) =
-                self.retrying(|| self.job.write(name, &record, version))?
-            {
-                return Ok(Observation {
-                    record,
-                    version,
-                    is_worker_alive: true,
-                });
-            }
-            // A claim gets a new version when another worker lists the task, or when a write is rolled back.
-            let seen = self.read(name)?;
-            if !seen.record.is_claim_of(&record.worker) {
-                return Ok(seen);
-            }
-            version = seen.version;
-            if record.state == State::Listed {
-                record.state = State::Shared;
-            }
-        }
-    }
-
-    /// Reads the upcoming tasks until most of them are up to date. A worker that joins can outdate the whole list.
-    fn read_ahead(&self, session: &Session) -> Result<(), Error> {
-        let _alone = self.reading_ahead.lock();
-        let mut count = MIN_READ_AHEAD;
-        while !session.has_ended() {
-            let upcoming = self.backlog.lock().upcoming(count);
-            if self.refresh(&upcoming)? <= count / 2 {
-                break;
-            }
-            count = MAX_READ_AHEAD.min(2 * count);
-        }
-        Ok(())
-    }
-
-    fn read(&self, name: &Arc<[u8]>) -> Result<Observation, Error> {
-        let seen = self
-            .retrying(|| self.job.read(slice::from_ref(name)))?
-            .swap_remove(0);
-        if seen.version == 0 && !self.is_loss_reported.swap(true, Relaxed) {
-            warn!(
-                "records of this job are gone from the store, so finished tasks may run again and --status may \
-                 miss some"
-            );
-        }
-        Ok(seen)
-    }
-
-    /// Reads the records of these tasks into the backlog, and returns how many entries were updated.
-    fn refresh(&self, tasks: &[Index]) -> Result<usize, Error> {
-        if tasks.is_empty() {
-            return Ok(0);
-        }
-        let backlog = self.backlog.lock();
-        let names = Vec::from_iter(tasks.iter().map(|index| backlog.name(*index)));
-        drop(backlog);
-        let seen = self.retrying(|| self.job.read(&names))?;
-        let (mut backlog, mut count) = (self.backlog.lock(), 0);
-        for (index, seen) in tasks.iter().zip(seen) {
-            count += usize::from(backlog.observe(*index, seen));
-        }
-        if backlog.has_task() {
-            self.has_work.notify_all();
-        }
-        Ok(count)
-    }
-
-    /// Repeats a call while the store is unavailable. That is safe, because all writes are conditional.
-    fn retrying<T>(&self, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-        let (began, limit) = (Instant::now(), self.settings.max_outage);
-        let mut result = call();
-        while let Err(error) = &result {
-            if is_final(error) || self.stop.wait_for(jittered(RETRY_PAUSE)) {
-                break;
-            }
-            if began.elapsed() >= limit {
-                warn!(
-                    "giving up on the store (--max-outage); run the same command again to resume the job"
-                );
-                break;
-            }
-            if !self.is_outage_reported.swap(true, Relaxed) {
-                warn!("waiting up to {limit:?} for the store: {error}");
-            }
-            result = call();
-            if result.is_ok() && self.is_outage_reported.swap(false, Relaxed) {
-                warn!("the store is available again");
-            }
-        }
-        result
-    }
+fn names_of(entries: &[Entry]) -> Vec<&[u8]> {
+    entries.iter().map(|entry| &entry.name[..]).collect()
 }

@@ -102,8 +102,8 @@ fn tip(error: &clap::Error, command: Command, arguments: &[OsString]) -> Option<
 fn tip_for_unexpected(word: &str, command: &Command) -> Option<&'static str> {
     match (word, command.get_positionals().last()) {
         ("-p" | "--port", _) => Some("the port is a part of the peer, as in -h localhost:9901"),
-        ("-n" | "-I", _) if command.get_name() == "storework" => {
-            Some("leave this option out: each task gets one name, which replaces {}")
+        ("-I", _) if command.get_name() == "storework" => {
+            Some("leave this option out: the name replaces {}")
         }
         (_, Some(last)) if last.is_last_set() && word.starts_with('-') => {
             Some("the command and its own options go after --")

@@ -126,7 +126,7 @@ fn connections_with(descriptors: u64) -> u64 {
 /// Raises the soft limit of file descriptors to `wanted`, or to the hard limit if that is lower.
 /// Returns the soft limit, which may have been higher already.
 #[allow(clippy::useless_conversion)] // `rlim_t` is `u64` on some systems and `u32` on others.
-fn raise_descriptors(wanted: u64) -> nix::Result<u64> {
+pub(crate) fn raise_descriptors(wanted: u64) -> nix::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let wanted = rlim_t::try_from(wanted).unwrap_or(rlim_t::MAX);
     let raised = wanted.min(hard).max(soft);

@@ -47,6 +47,7 @@ pub(crate) use exit::{
 };
 pub(crate) use help::after_help;
 pub(crate) use host::fit_to_threads;
+pub(crate) use limits::raise_descriptors;
 pub(crate) use log::log_above;
 pub(crate) use memory::MemoryPlan;
 pub(crate) use names::TextOptions;

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use log::error;
 use serde_json::{Value, json};
 
-use super::display::{MAX_NAMED, describe_failure, escaped};
+use super::display::{HALTED, describe_failed, describe_waiting, escaped, no_such_job, shown};
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::RingClient;
-use crate::client::work::{Job, JobStatus};
+use crate::client::work::{Job, JobStatus, Task};
 use crate::programs::cli;
 
 /// The exit status if a job cannot be forgotten, because it has workers.
@@ -22,13 +22,13 @@ pub fn list(store: &RingClient) -> Result<ExitCode, Error> {
 }
 
 pub fn status(job: &Job, name: &str, is_json: bool) -> Result<ExitCode, Error> {
-    let status = job.status()?;
+    let (status, is_halted) = (job.status()?, job.plan()?.halted_by().is_some());
     if status.total() == 0 && status.workers.is_empty() {
         Ok(no_such_job(name))
     } else if is_json {
-        print(&format!("{:#}\n", as_json(name, &status)))
+        print(&format!("{:#}\n", as_json(name, &status, is_halted)))
     } else {
-        print(&as_text(name, &status))
+        print(&as_text(name, &status, is_halted))
     }
 }
 
@@ -55,7 +55,7 @@ pub fn forget(job: &Job, name: &str) -> Result<ExitCode, Error> {
     print(&format!("forgot {}\n", counted(job.forget()?, "task")))
 }
 
-fn as_text(name: &str, status: &JobStatus) -> String {
+fn as_text(name: &str, status: &JobStatus, is_halted: bool) -> String {
     let JobStatus {
         workers,
         waiting,
@@ -64,56 +64,53 @@ fn as_text(name: &str, status: &JobStatus) -> String {
         failed,
     } = status;
     let mut text = format!(
-        "{name}: {done} of {} done, {} failed, {} running, {waiting} waiting\n",
+        "{name}: {done} of {} done, {} failed, {} running, {} waiting\n",
         counted(status.total(), "task"),
         failed.len(),
-        running.len()
+        running.len(),
+        waiting.len()
     );
     for worker in workers {
         text += &format!("worker {worker}\n");
-        for (task, _) in running.iter().filter(|(_, claim)| claim.worker == *worker) {
-            text += &format!("  running {}\n", escaped(task));
+        for (name, _) in running
+            .iter()
+            .filter(|(_, task)| task.session() == Some(worker))
+        {
+            text += &format!("  running {}\n", shown(name));
         }
     }
-    for (task, record) in failed.iter().take(MAX_NAMED) {
-        text += &format!("{}\n", describe_failure(task, record));
-    }
-    if failed.len() > MAX_NAMED {
-        text += &format!(
-            "{} more have failed; --json lists them all\n",
-            failed.len() - MAX_NAMED
-        );
-    }
-    if *waiting > 0 && workers.is_empty() {
+    text += &describe_failed(failed);
+    text += &describe_waiting(waiting);
+    if is_halted {
+        text += &format!("{HALTED}\n");
+    } else if !waiting.is_empty() && workers.is_empty() {
         text += "no worker is running; to resume the job, run its command again on the machines that have the names\n";
     }
     text
 }
 
-fn as_json(name: &str, status: &JobStatus) -> Value {
-    let running = status
-        .running
-        .iter()
-        .map(|(task, claim)| json!({ "name": escaped(task), "worker": claim.worker }));
-    let failed = status.failed.iter().map(|(task, record)| {
-        json!({ "name": escaped(task), "worker": record.worker, "attempts": record.failures, "reason": record.reason })
-    });
+fn as_json(name: &str, status: &JobStatus, is_halted: bool) -> Value {
+    let running =
+        |(name, task): &(Vec<u8>, Task)| json!({ "name": escaped(name), "worker": task.session() });
+    let waiting =
+        |(name, task): &(Vec<u8>, Task)| json!({ "name": escaped(name), "hosts": task.hosts() });
+    let failed = |(name, task): &(Vec<u8>, Task)| {
+        let reason = task.failure().map(|failure| &failure.reason);
+        json!({ "name": escaped(name), "worker": task.session(), "attempts": task.failures, "reason": reason })
+    };
     json!({
         "job": name,
         "total": status.total(),
         "done": status.done,
         "failed": status.failed.len(),
         "running": status.running.len(),
-        "waiting": status.waiting,
+        "waiting": status.waiting.len(),
+        "halted": is_halted,
         "workers": status.workers,
-        "running_tasks": Vec::from_iter(running),
-        "failed_tasks": Vec::from_iter(failed),
+        "running_tasks": Vec::from_iter(status.running.iter().map(running)),
+        "waiting_tasks": Vec::from_iter(status.waiting.iter().map(waiting)),
+        "failed_tasks": Vec::from_iter(status.failed.iter().map(failed)),
     })
-}
-
-fn no_such_job(name: &str) -> ExitCode {
-    error!("there is no job {name}; storework --list prints the names of all jobs");
-    ExitCode::FAILURE
 }
 
 fn print(text: &str) -> Result<ExitCode, Error> {

@@ -1,123 +1,82 @@
-//! `Display`: prints the output of one task at a time, above a progress bar if stderr is a terminal.
+//! What `storework` tells people: the progress bar, and the texts about failed and waiting tasks.
 
-use std::fs::File;
-use std::io::{self, IsTerminal};
-use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::io;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use indicatif::{HumanDuration, ProgressBar, ProgressStyle};
-use nix::poll::{PollFd, PollFlags, poll};
-use nix::unistd::{getpgrp, tcgetpgrp, write};
+use log::{error, warn};
+use nix::unistd::{getpgrp, tcgetpgrp};
 
-use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::bulk::tsv::escape;
-use crate::client::work::{Progress, Record};
+use crate::client::work::{Event, JobStatus, Plan, Progress, Session, Task, values};
 use crate::programs::cli;
 
-/// The most failed tasks that a text for people names.
+/// The most tasks of one kind that a text for people names.
 pub const MAX_NAMED: usize = 100;
 
-const BAR: &str = "[{bar:20}] {pos}/{len}{wide_msg}";
+const STYLE: &str = "[{bar:20}] {pos}/{len}{wide_msg}";
 
-/// A pipe that is ready for writing takes this many bytes without blocking.
-const CHUNK: usize = 4096;
+/// A progress bar, which appears if stderr is a terminal.
+#[derive(Clone)]
+pub struct Bar(pub ProgressBar);
 
-/// How long the reader of the output may pause after an interruption.
-const STALL_MILLIS: u16 = 100;
-
-pub struct Display {
-    bar: ProgressBar,
-    is_interrupted: AtomicBool,
-}
-
-impl Display {
-    pub fn new() -> Display {
-        let style = ProgressStyle::with_template(BAR).expect("the template is valid");
+impl Bar {
+    pub fn new() -> Bar {
+        let style = ProgressStyle::with_template(STYLE).expect("the template is valid");
         let bar = ProgressBar::no_length().with_style(style.progress_chars("##-"));
         cli::log_above(&bar);
-        Display {
-            bar,
-            is_interrupted: AtomicBool::new(false),
+        Bar(bar)
+    }
+
+    /// Returns false in the background too, where the bar would overwrite the shell's prompt.
+    pub fn is_visible(&self) -> bool {
+        !self.0.is_hidden()
+            && !tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp())
+    }
+
+    /// Shows the progress of one worker's list.
+    pub fn show_list(&self, progress: Progress) {
+        let activity = match progress.running {
+            0 if progress.finished < progress.listed => "waiting for other workers".into(),
+            running => format!("{running} running here"),
+        };
+        self.show(progress, &activity);
+    }
+
+    /// Shows the progress of a whole job.
+    pub fn show_job(&self, status: &JobStatus, finished_earlier: usize) {
+        let progress = Progress {
+            listed: status.total(),
+            finished: status.finished(),
+            finished_earlier,
+            failed: status.failed.len(),
+            is_closed: true,
+            ..Progress::default()
+        };
+        let workers = counted(status.workers.len(), "worker");
+        self.show(
+            progress,
+            &format!("{} running on {workers}", status.running.len()),
+        );
+    }
+
+    fn show(&self, progress: Progress, activity: &str) {
+        if self.is_visible() {
+            self.0.set_length(progress.listed as u64);
+            self.0.set_position(progress.finished as u64);
+            self.0.set_message(format!(
+                ", {activity}{}",
+                describe_progress(progress, self.0.elapsed())
+            ));
         }
-    }
-
-    pub fn has_bar(&self) -> bool {
-        !self.bar.is_hidden() && !is_in_background()
-    }
-
-    pub fn show(&self, progress: Progress) {
-        if is_in_background() {
-            return;
-        }
-        self.bar.set_length(progress.listed as u64);
-        self.bar.set_position(progress.finished as u64);
-        self.bar
-            .set_message(describe_progress(progress, self.bar.elapsed()));
-    }
-
-    /// Makes [`print`](Display::print) fail instead of waiting for a reader.
-    pub fn interrupt(&self) {
-        self.is_interrupted.store(true, Relaxed);
     }
 
     /// Removes the bar.
     pub fn finish(&self) {
-        self.bar.finish_and_clear();
+        self.0.finish_and_clear();
     }
-
-    /// Copies the files that hold a task's output to stdout and stderr.
-    pub fn print(&self, stdout: &File, stderr: &File) -> Result<(), Error> {
-        let is_empty = |file: &File| file.metadata().is_ok_and(|found| found.len() == 0);
-        if is_empty(stdout) && is_empty(stderr) {
-            return Ok(());
-        }
-        // Even a hidden bar lets only one thread at a time suspend it.
-        self.bar.suspend(|| {
-            self.copy(stdout, cli::stdout()?).map_err(Error::Output)?;
-            // As with log lines, there is no other place to report an error.
-            let _ = self.copy(stderr, io::stderr().lock());
-            Ok(())
-        })
-    }
-
-    /// Avoids `io::copy`, with which workers that share an output file would overwrite each other's lines.
-    fn copy(&self, file: &File, stream: impl AsFd + IsTerminal) -> io::Result<()> {
-        let (mut chunk, mut offset) = ([0; CHUNK], 0);
-        while let length @ 1.. = file.read_at(&mut chunk, offset)? {
-            // A reader that has stalled must not keep an interrupted worker from giving its tasks back.
-            while poll(
-                &mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)],
-                STALL_MILLIS,
-            ) != Ok(1)
-            {
-                if self.is_interrupted.load(Relaxed) {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
-            }
-            offset += write(&stream, &chunk[..length])? as u64;
-        }
-        // The bar would overwrite an unfinished line.
-        if stream.is_terminal() && !matches!(tail(file, 1)?[..], [] | [b'\n']) {
-            write(&stream, b"\n")?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns true if a bar would overwrite the shell's prompt.
-fn is_in_background() -> bool {
-    tcgetpgrp(io::stderr()).is_ok_and(|foreground| foreground != getpgrp())
-}
-
-/// Returns up to `length` bytes from the end of a file.
-pub fn tail(file: &File, length: u64) -> io::Result<Vec<u8>> {
-    let size = file.metadata()?.len();
-    let mut bytes = vec![0; length.min(size) as usize];
-    file.read_exact_at(&mut bytes, size.saturating_sub(length))?;
-    Ok(bytes)
 }
 
 /// Returns text without control characters, escaped as by `storedump`.
@@ -127,21 +86,82 @@ pub fn escaped(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&text).into()
 }
 
-pub fn describe_failure(name: &[u8], record: &Record) -> String {
-    let host = record.worker.split(':').next().unwrap_or_default();
-    let attempts = counted(record.failures, "attempt");
-    format!(
-        "failed {} ({attempts}, on {host}): {}",
-        escaped(name),
-        record.reason
-    )
+/// Returns the name of a task, with spaces between its values.
+pub fn shown(name: &[u8]) -> String {
+    Vec::from_iter(values(name).map(escaped)).join(" ")
+}
+
+/// Returns a line for each failed task.
+pub fn describe_failed(tasks: &[(Vec<u8>, Task)]) -> String {
+    describe(tasks, "have failed", |name, task| {
+        let host = Session::host_of(task.session().unwrap_or_default());
+        let reason = task.failure().map_or("", |failure| &failure.reason);
+        format!(
+            "failed {name} ({}, on {host}): {reason}",
+            counted(task.failures, "attempt")
+        )
+    })
+}
+
+/// Returns a line for each waiting task.
+pub fn describe_waiting(tasks: &[(Vec<u8>, Task)]) -> String {
+    describe(tasks, "are waiting", |name, task| match &task.hosts()[..] {
+        [] => format!("waiting {name}"),
+        hosts => format!("waiting {name} (listed by {})", hosts.join(", ")),
+    })
+}
+
+fn describe(
+    tasks: &[(Vec<u8>, Task)],
+    state: &str,
+    line: impl Fn(String, &Task) -> String,
+) -> String {
+    let mut text = String::from_iter(
+        tasks
+            .iter()
+            .take(MAX_NAMED)
+            .map(|(name, task)| line(shown(name), task) + "\n"),
+    );
+    if tasks.len() > MAX_NAMED {
+        text += &format!(
+            "{} more {state}; --status --json lists them all\n",
+            tasks.len() - MAX_NAMED
+        );
+    }
+    text
+}
+
+pub const HALTED: &str = "--halt has ended the job; to go on, add --retry-failed or --halt never";
+
+/// Names the `failed` tasks among `total`, and returns the exit status.
+pub fn summarize(failed: &[(Vec<u8>, Task)], total: usize, plan: &Plan) -> ExitCode {
+    describe_failed(failed)
+        .lines()
+        .for_each(|line| error!("{line}"));
+    if !failed.is_empty() {
+        error!(
+            "{} of {} failed; to try again, add --retry-failed",
+            failed.len(),
+            counted(total, "task")
+        );
+    }
+    if plan.halted_by().is_some() {
+        warn!("{HALTED}");
+    }
+    match plan.halted_by() {
+        Some(Event::Success) => ExitCode::SUCCESS,
+        Some(Event::Done) | None if failed.is_empty() => ExitCode::SUCCESS,
+        _ => ExitCode::FAILURE,
+    }
+}
+
+pub fn no_such_job(name: &str) -> ExitCode {
+    error!("there is no job {name}; storework --list prints the names of all jobs");
+    ExitCode::FAILURE
 }
 
 fn describe_progress(progress: Progress, elapsed: Duration) -> String {
-    let mut text = match progress.running {
-        0 if progress.finished < progress.listed => ", waiting for other workers".into(),
-        running => format!(", {running} running here"),
-    };
+    let mut text = String::new();
     if progress.failed > 0 {
         text += &format!(", {} failed", progress.failed);
     }
@@ -170,9 +190,10 @@ mod tests {
             from_earlier_runs: 50,
             failed: 1,
             running: 4,
+            first_unfinished: 0,
             is_closed: true,
         };
         let text = describe_progress(progress, Duration::from_mins(10));
-        assert_eq!(text, ", 4 running here, 1 failed, 40m remaining");
+        assert_eq!(text, ", 1 failed, 40m remaining");
     }
 }

@@ -1,4 +1,4 @@
-//! The messages between `storework` and a runner. Each has a kind, three numbers, and a payload with its length.
+//! The messages between `storework` and a runner. Each has a kind, some numbers, and a payload with its length.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read, Write};
@@ -53,6 +53,10 @@ pub enum Ending {
 /// A runner's reply to [`Order::Start`].
 pub struct Report {
     pub ending: Ending,
+    /// The bytes of stdout and of stderr, which follow each other in the runner's file.
+    pub sizes: [u64; 2],
+    /// True if the task has left a process that holds its output open.
+    pub has_open_output: bool,
     /// True if the task has left a daemon. The runner then exits, or it would stop that daemon with a later task.
     pub is_last: bool,
 }
@@ -90,13 +94,14 @@ impl Order {
                 time_limit: time(time_limit),
                 grace: time(grace),
             }),
-            ([_, deadline, ..], _) => Order::Deadline(time(deadline)),
+            ([_, deadline, _, _], _) => Order::Deadline(time(deadline)),
         })
     }
 }
 
 impl Report {
     pub fn send(&self, socket: &UnixStream) -> io::Result<()> {
+        let [stdout, stderr] = self.sizes;
         let (kind, number) = match self.ending {
             Ending::Exited(Exit::Status(status)) => (0, status.into()),
             Ending::Exited(Exit::Killed(signal)) => (1, signal.into()),
@@ -105,11 +110,22 @@ impl Report {
             Ending::NotStarted(error) => (4, error as i64),
             Ending::RunnerFailed(error) => (5, error as i64),
         };
-        send(socket, [kind, number, self.is_last.into(), 0], &[])
+        send(
+            socket,
+            [
+                kind,
+                number,
+                self.is_last.into(),
+                self.has_open_output.into(),
+                stdout as i64,
+                stderr as i64,
+            ],
+            &[],
+        )
     }
 
     pub fn receive(socket: &UnixStream) -> io::Result<Report> {
-        let ([kind, number, is_last, _], _) = receive(socket)?;
+        let ([kind, number, is_last, has_open_output, stdout, stderr], _) = receive(socket)?;
         let ending = match kind {
             0 => Ending::Exited(Exit::Status(number as u8)),
             1 => Ending::Exited(Exit::Killed(number as u8)),
@@ -120,24 +136,32 @@ impl Report {
         };
         Ok(Report {
             ending,
+            sizes: [stdout as u64, stderr as u64],
+            has_open_output: has_open_output != 0,
             is_last: is_last != 0,
         })
     }
 }
 
-fn send(mut socket: &UnixStream, numbers: [i64; 4], payload: &[u8]) -> io::Result<()> {
+fn send<const N: usize>(
+    mut socket: &UnixStream,
+    numbers: [i64; N],
+    payload: &[u8],
+) -> io::Result<()> {
     let (numbers, length) = (
         numbers.map(i64::to_le_bytes),
-        (payload.len() as i64).to_le_bytes(),
+        (payload.len() as u64).to_le_bytes(),
     );
     socket.write_all(&[numbers.as_flattened(), &length, payload].concat())
 }
 
-fn receive(mut socket: &UnixStream) -> io::Result<([i64; 4], Vec<u8>)> {
-    let mut header = [[0; 8]; 5];
+fn receive<const N: usize>(mut socket: &UnixStream) -> io::Result<([i64; N], Vec<u8>)> {
+    let mut header = vec![[0; 8]; N + 1];
     socket.read_exact(header.as_flattened_mut())?;
-    let [numbers @ .., length] = header.map(i64::from_le_bytes);
-    let mut payload = vec![0; length as usize];
+    let mut payload = vec![0; u64::from_le_bytes(header[N]) as usize];
     socket.read_exact(&mut payload)?;
-    Ok((numbers, payload))
+    Ok((
+        std::array::from_fn(|at| i64::from_le_bytes(header[at])),
+        payload,
+    ))
 }

@@ -1,19 +1,21 @@
 //! The runner: a process that runs one task at a time, and ends it by its deadline or when `storework` dies.
 //!
-//! Its stdin is the socket to `storework`, and its stdout and stderr are the files for a task's output. The task writes
-//! to pipes instead, because `echo >/dev/stderr` would truncate a file. As in a shell's `$(…)`, a task lasts until its
-//! command has exited and the pipes are closed.
+//! Its stdin is the socket to `storework`, and its stdout is the file for a task's stdout and then its stderr. Its
+//! stderr is a file in which the task's stderr waits until then. The task writes to pipes instead, because
+//! `echo >/dev/stderr` would truncate a file.
 
+use std::env;
 use std::fs::File;
-use std::io::{self, PipeReader, Read, Write};
+use std::io::{self, PipeReader, Read, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
-use std::process::{self, ExitCode};
+use std::process::{self, Command, ExitCode, Stdio};
 use std::time::Duration;
 
 use fork::Fork;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal, kill, killpg};
 use nix::unistd::{Pid, dup2_stderr, dup2_stdin, dup2_stdout, setpgid, setsid};
 
@@ -33,6 +35,10 @@ const TICK: Duration = Duration::from_millis(50);
 /// How long a runner that has received a signal waits to hear whether `storework` has received it too.
 const SIGNAL_TIME: Duration = Duration::from_secs(1);
 
+/// After its command has exited, a task goes on while other processes hold its output open, as in `a | tee >(b)`.
+/// They are checked at this interval, and count as daemons if none of them is working.
+const DAEMON_TIME: Duration = Duration::from_secs(1);
+
 /// What a pipe holds on Linux.
 const PIPE_BYTES: usize = 64 * 1024;
 
@@ -50,6 +56,9 @@ struct Runner {
     inheritance: Inheritance,
     /// The files for stdout and stderr.
     files: [File; 2],
+    /// The bytes of the latest task in these files.
+    sizes: [u64; 2],
+    has_open_output: bool,
     deadline: Duration,
 }
 
@@ -64,6 +73,14 @@ struct Running {
 
 impl Runner {
     fn new() -> io::Result<Runner> {
+        // The argument is the limit on open files before `storework` has raised it. Some programs fail with more.
+        if let Some(limit) = env::args().nth(1).and_then(|limit| limit.parse().ok()) {
+            setrlimit(
+                Resource::RLIMIT_NOFILE,
+                limit,
+                getrlimit(Resource::RLIMIT_NOFILE)?.1,
+            )?;
+        }
         let inheritance = Inheritance::record()?;
         SigSet::all().thread_block()?;
         setsid()?;
@@ -83,6 +100,8 @@ impl Runner {
             child_signals,
             inheritance,
             files: files.map(File::from),
+            sizes: [0; 2],
+            has_open_output: false,
             deadline: Duration::ZERO,
         })
     }
@@ -92,20 +111,52 @@ impl Runner {
             match Order::receive(&self.worker)? {
                 Order::Deadline(time) => self.deadline = time,
                 Order::Start(launch) => {
-                    let ending = self
-                        .run(&launch)
-                        .unwrap_or_else(|error| Ending::RunnerFailed(errno(&error)));
+                    let failed = |error: io::Error| Ending::RunnerFailed(errno(&error));
+                    let mut ending = self
+                        .clear_files()
+                        .and_then(|()| self.run(&launch))
+                        .unwrap_or_else(failed);
+                    if let Err(error) = self.append_stderr() {
+                        ending = failed(error);
+                    }
                     if ending != Ending::Exited(Exit::Status(0)) {
                         processes::kill_descendants(&[]);
                     }
                     let is_last = fork::wait_any_event_nohang().is_ok();
-                    Report { ending, is_last }.send(&self.worker)?;
+                    let (sizes, has_open_output) = (self.sizes, self.has_open_output);
+                    Report {
+                        ending,
+                        sizes,
+                        has_open_output,
+                        is_last,
+                    }
+                    .send(&self.worker)?;
                     if is_last {
                         return Ok(());
                     }
                 }
             }
         }
+    }
+
+    fn clear_files(&mut self) -> io::Result<()> {
+        if self.sizes != [0; 2] {
+            for file in &mut self.files {
+                file.set_len(0)?;
+                file.rewind()?;
+            }
+        }
+        self.sizes = [0; 2];
+        Ok(())
+    }
+
+    fn append_stderr(&mut self) -> io::Result<()> {
+        let [stdout, stderr] = &mut self.files;
+        if self.sizes[1] > 0 {
+            stderr.rewind()?;
+            io::copy(stderr, stdout)?;
+        }
+        Ok(())
     }
 
     /// Runs a task. Unless it has succeeded, the caller must kill the processes that are left.
@@ -120,6 +171,16 @@ impl Runner {
         let ending = self.wait_for_end(&mut task, launch)?;
         if ending != Ending::Exited(Exit::Status(0)) {
             self.terminate(&mut task, launch.grace)?;
+            return Ok(ending);
+        }
+        // Without a reader, a daemon would die of SIGPIPE. `cat` lives for as long as the daemon does.
+        for pipe in task.pipes.into_iter().flatten() {
+            self.has_open_output = true;
+            Command::new("cat")
+                .stdin(pipe)
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()?;
         }
         Ok(ending)
     }
@@ -164,15 +225,28 @@ impl Runner {
     }
 
     fn wait_for_end(&mut self, task: &mut Running, launch: &Launch) -> io::Result<Ending> {
-        let limit = clock() + launch.time_limit;
+        let (limit, mut daemon_check) = (clock() + launch.time_limit, None);
         let exit = loop {
             self.poll(task)?;
             match task.exit {
                 Some(exit @ Exit::Killed(_)) => break exit,
                 Some(exit) if task.pipes.iter().all(Option::is_none) => break exit,
                 _ if self.must_stop(launch) => return Ok(Ending::Stopped),
-                _ if clock() >= limit => return Ok(Ending::TimedOut),
-                _ => (),
+                None if clock() >= limit => return Ok(Ending::TimedOut),
+                None => (),
+                Some(exit) => {
+                    let due = *daemon_check.get_or_insert(clock() + DAEMON_TIME);
+                    if clock() >= due.min(limit) {
+                        if clock() >= limit
+                            || !processes::descendants(|_| false)
+                                .into_iter()
+                                .any(processes::is_busy)
+                        {
+                            break exit;
+                        }
+                        daemon_check = None;
+                    }
+                }
             }
         };
         // systemd signals all processes of a service, parents first. Whatever its status, such a task was cut short.
@@ -224,17 +298,13 @@ impl Runner {
         if is_ready[1] && self.child_signals.read(&mut [0; 64])? > 0 {
             task.reap();
         }
-        let open = task
-            .pipes
-            .iter_mut()
-            .zip(&self.files)
-            .filter(|(pipe, _)| pipe.is_some());
-        for ((pipe, file), is_ready) in open.zip(&is_ready[2..]) {
-            if *is_ready
-                && let Some(reader) = pipe
-                && save(reader, file)? == 0
-            {
-                *pipe = None;
+        let open = (0..2).filter(|stream| task.pipes[*stream].is_some());
+        for (stream, is_ready) in Vec::from_iter(open).into_iter().zip(&is_ready[2..]) {
+            if *is_ready && let Some(pipe) = &mut task.pipes[stream] {
+                match save(pipe, &self.files[stream])? {
+                    0 => task.pipes[stream] = None,
+                    length => self.sizes[stream] += length as u64,
+                }
             }
         }
         Ok(())

@@ -2,8 +2,9 @@
 
 use std::env;
 use std::fs::File;
-use std::io::{self, Seek};
+use std::io;
 use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::fs::FileExt;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command};
@@ -11,18 +12,31 @@ use std::time::Duration;
 
 use log::{debug, warn};
 use nix::errno::Errno;
+use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::signal::Signal;
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
-use super::display::{Display, escaped, tail};
+use super::display::{escaped, shown};
 use super::messages::{Ending, Launch, Order, Report, clock};
 use super::options::Options;
+use super::output::{Printer, no_room};
+use super::results::Folder;
 use super::runner;
 use super::template::Template;
 use crate::base::error::Error;
-use crate::client::work::{Outcome, Session, Slot, Task};
+use crate::client::work::{Attempt, Captured, Failure, Outcome, Session, Slot, values};
+use crate::programs::cli;
 use crate::programs::storelock::link::{Exit, wait_readable};
 use crate::programs::storelock::processes;
+use crate::sys;
+
+/// The open files of each slot, and those that are left for the connections to the store and for starting a runner.
+const FILES_PER_SLOT: u64 = 2;
+const RESERVED_FILES: u64 = 128;
+
+/// Held while a runner starts, which takes three more open files.
+static STARTING: Mutex<()> = Mutex::new(());
 
 /// The time between two looks at the session.
 const TICK: Duration = Duration::from_millis(100);
@@ -33,14 +47,36 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many bytes from the end of a task's stderr are searched for the line that explains a failure.
 const EXPLANATION_BYTES: u64 = 300;
 
-const NO_SHELL: &str = "; no shell splits the command, so leave out its quotes, or use sh -c";
+const NO_SHELL: &str = "; no shell splits the command, so leave out its quotes, or use --shell";
+
+/// Raises the limit on open files for the slots that the user wants. Returns how many slots it then allows, and the
+/// earlier limit, which the tasks get back.
+pub fn fit_to_open_files(wanted: Option<u16>) -> (usize, Option<u64>) {
+    let wanted = wanted.map_or(sys::processors() as u64, u64::from);
+    let earlier = getrlimit(Resource::RLIMIT_NOFILE)
+        .ok()
+        .map(|(soft, _)| soft);
+    let limit =
+        cli::raise_descriptors(2 * FILES_PER_SLOT * wanted + RESERVED_FILES).unwrap_or(u64::MAX);
+    let allowed = 1.max((limit - RESERVED_FILES.min(limit / 2)) / FILES_PER_SLOT);
+    if allowed < wanted {
+        warn!(
+            "running only {allowed} tasks at a time, because `ulimit -n` allows {limit} open files"
+        );
+    }
+    (wanted.min(allowed) as usize, earlier)
+}
 
 pub struct ProcessSlot<'a> {
     options: &'a Options,
     template: &'a Template,
-    display: &'a Display,
+    printer: &'a Printer,
+    /// The limit on open files that the tasks get.
+    open_files: Option<u64>,
     /// The runner of the latest task. A slot starts a runner only when it has a task.
     runner: Option<RunnerProcess>,
+    /// The parts of the runner's file that are the latest task's output: an offset, stdout and stderr.
+    output: [u64; 3],
     /// Why the program could not be executed, if that has ended the worker.
     pub start_error: Option<Errno>,
 }
@@ -49,13 +85,16 @@ impl<'a> ProcessSlot<'a> {
     pub fn new(
         options: &'a Options,
         template: &'a Template,
-        display: &'a Display,
+        printer: &'a Printer,
+        open_files: Option<u64>,
     ) -> ProcessSlot<'a> {
         ProcessSlot {
             options,
             template,
-            display,
+            printer,
+            open_files,
             runner: None,
+            output: [0; 3],
             start_error: None,
         }
     }
@@ -65,18 +104,33 @@ impl<'a> ProcessSlot<'a> {
         Ok(Outcome::Failed(match ending {
             Ending::Exited(Exit::Status(0)) => return Ok(Outcome::Done),
             Ending::Stopped => return Ok(Outcome::Stopped),
-            Ending::Exited(Exit::Status(status)) => format!("exit status {status}"),
-            Ending::Exited(Exit::Killed(signal)) => format!("killed by signal {signal}"),
-            Ending::TimedOut => "timed out (--time-limit)".into(),
+            Ending::Exited(Exit::Status(status)) => Failure {
+                status: status.into(),
+                signal: 0,
+                reason: format!("exit status {status}"),
+            },
+            Ending::Exited(Exit::Killed(signal)) => Failure {
+                status: 0,
+                signal,
+                reason: format!("killed by signal {signal}"),
+            },
+            Ending::TimedOut => Failure::without_status("timed out (--time-limit)".into()),
             Ending::NotStarted(error) => {
-                let (program, why) = (self.options.command[0].to_string_lossy(), error.desc());
-                let is_command_line = program.contains(' ') && error == Errno::ENOENT;
+                let program = self
+                    .options
+                    .command
+                    .first()
+                    .map_or("sh".into(), |word| word.to_string_lossy());
+                let (is_command_line, why) = (
+                    program.contains(' ') && error == Errno::ENOENT,
+                    error.desc(),
+                );
                 if is_command_line || self.template.has_fixed_program() && error != Errno::E2BIG {
                     self.start_error = Some(error);
                     let advice = if is_command_line { NO_SHELL } else { "" };
                     return Err(Error::Usage(format!("cannot run {program}: {why}{advice}")));
                 }
-                format!("cannot run the command: {why}")
+                Failure::without_status(format!("cannot run the command: {why}"))
             }
             Ending::RunnerFailed(error) => return Err(host_error(error.into())),
         }))
@@ -84,58 +138,84 @@ impl<'a> ProcessSlot<'a> {
 }
 
 impl Slot for ProcessSlot<'_> {
-    fn run(&mut self, task: &Task<'_>) -> Result<Outcome, Error> {
-        let previous = self.runner.take();
-        let words = match self.template.expand(task.name) {
+    fn run(&mut self, attempt: &Attempt<'_>) -> Result<Outcome, Error> {
+        self.output = [0; 3];
+        let words = match self.template.expand(&values_of(attempt)) {
             Ok(words) => words,
-            Err(reason) => return Ok(Outcome::Failed(reason)),
+            Err(reason) => return Ok(Outcome::Failed(Failure::without_status(reason))),
         };
         debug!("running {words:?}");
-        let mut runner = match previous {
-            Some(runner) if runner.is_usable() => runner,
-            _ => RunnerProcess::start().map_err(host_error)?,
+        let mut runner = match self.runner.take().filter(RunnerProcess::is_usable) {
+            Some(runner) => runner,
+            None => RunnerProcess::start(self.open_files).map_err(host_error)?,
         };
-        runner.clear_output().map_err(host_error)?;
         let launch = Launch {
             words,
-            token: task.token,
+            token: attempt.token,
             time_limit: self.options.time_limit.unwrap_or(Duration::MAX),
             grace: Session::grace(self.options.ttl),
         };
-        let report = runner.run(launch, task.session);
-        runner.has_retired = report.is_last;
+        let report = runner.run(launch, attempt.session);
+        let ([stdout, stderr], name) = (report.sizes, || shown(&attempt.names.join(&0)));
+        (runner.has_retired, self.output) = (report.is_last, [0, stdout, stderr]);
+        if report.has_open_output {
+            warn!(
+                "the task {} has left a process in the background, whose further output is discarded",
+                name()
+            );
+        }
         let mut outcome = self.outcome(report.ending)?;
-        if let Outcome::Failed(reason) = &mut outcome {
-            if !task.is_last_attempt {
-                warn!("the task {} will run again: {reason}", escaped(task.name));
-                runner.stdout.set_len(0).map_err(host_error)?;
+        if let Outcome::Failed(failure) = &mut outcome {
+            if !attempt.is_last {
+                warn!("the task {} will run again: {}", name(), failure.reason);
+                self.output = [stdout, 0, stderr];
             }
-            *reason += &runner.explanation();
+            failure.reason += &runner.explanation(report.sizes);
         }
         self.runner = Some(runner);
         Ok(outcome)
     }
 
-    fn publish(&mut self) -> Result<(), Error> {
-        match &self.runner {
-            Some(runner) => self.display.print(&runner.stdout, &runner.stderr),
-            None => Ok(()),
+    fn output(&self) -> Option<Captured<'_>> {
+        let [start, stdout, stderr] = self.output;
+        Some(Captured {
+            file: &self.runner.as_ref()?.output,
+            start,
+            stdout,
+            stderr,
+        })
+    }
+
+    fn publish(&mut self, attempt: &Attempt<'_>, is_refused: bool) -> Result<(), Error> {
+        let (Some(output), values) = (self.output(), values_of(attempt)) else {
+            return Ok(());
+        };
+        if is_refused && let Some(root) = &self.options.results {
+            Folder::of(root, &values).save(output)?;
         }
+        // `--output` prints what the store has, when the job is over.
+        if is_refused || !self.options.output {
+            self.printer.print(attempt.position, &values, output)?;
+        }
+        Ok(())
     }
 }
 
-/// A runner, with the files in which it collects the output of a task.
+fn values_of<'a>(attempt: &Attempt<'a>) -> Vec<&'a [u8]> {
+    attempt.names.iter().flat_map(|name| values(name)).collect()
+}
+
+/// A runner, with the file in which it collects the output of a task.
 struct RunnerProcess {
     process: Child,
     socket: UnixStream,
-    stdout: File,
-    stderr: File,
+    output: File,
     has_retired: bool,
 }
 
 impl RunnerProcess {
-    fn start() -> io::Result<RunnerProcess> {
-        let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    fn start(open_files: Option<u64>) -> io::Result<RunnerProcess> {
+        let (_alone, output) = (STARTING.lock(), tempfile::tempfile()?);
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_write_timeout(Some(SEND_TIMEOUT))?;
         // This link still leads to the running program after an upgrade has replaced its file.
@@ -146,15 +226,15 @@ impl RunnerProcess {
         };
         let process = Command::new(program)
             .arg0(runner::TITLE)
+            .args(open_files.map(|limit| limit.to_string()))
             .stdin(OwnedFd::from(other_end))
-            .stdout(stdout.try_clone()?)
-            .stderr(stderr.try_clone()?)
+            .stdout(output.try_clone()?)
+            .stderr(tempfile::tempfile()?)
             .spawn()?;
         Ok(RunnerProcess {
             process,
             socket,
-            stdout,
-            stderr,
+            output,
             has_retired: false,
         })
     }
@@ -177,6 +257,8 @@ impl RunnerProcess {
                 } else {
                     killed
                 },
+                sizes: [0; 2],
+                has_open_output: false,
                 is_last: true,
             }
         })
@@ -205,8 +287,12 @@ impl RunnerProcess {
     }
 
     /// Returns a colon and the last line of the task's stderr, or nothing if there is no such line.
-    fn explanation(&self) -> String {
-        let end = tail(&self.stderr, EXPLANATION_BYTES).unwrap_or_default();
+    fn explanation(&self, [stdout, stderr]: [u64; 2]) -> String {
+        let mut end = vec![0; EXPLANATION_BYTES.min(stderr) as usize];
+        let offset = stdout + stderr - end.len() as u64;
+        if self.output.read_exact_at(&mut end, offset).is_err() {
+            end.clear();
+        }
         match end
             .trim_ascii()
             .rsplit(|byte| b"\r\n".contains(byte))
@@ -215,16 +301,6 @@ impl RunnerProcess {
             None | Some([]) => String::new(),
             Some(line) => format!(": {}", escaped(line)),
         }
-    }
-
-    fn clear_output(&self) -> io::Result<()> {
-        for mut file in [&self.stdout, &self.stderr] {
-            if file.stream_position()? > 0 {
-                file.set_len(0)?;
-                file.rewind()?;
-            }
-        }
-        Ok(())
     }
 }
 
@@ -237,16 +313,12 @@ impl Drop for RunnerProcess {
 
 /// Adds advice to an error of this machine.
 fn host_error(error: io::Error) -> Error {
-    let text = match error.raw_os_error().map(Errno::from_raw) {
+    match error.raw_os_error().map(Errno::from_raw) {
         Some(Errno::EAGAIN | Errno::EMFILE | Errno::ENFILE | Errno::ENOMEM) => {
-            format!(
+            Error::Io(io::Error::other(format!(
                 "cannot start a task: {error}; lower -j, or raise the limits on processes and open files"
-            )
+            )))
         }
-        _ => format!(
-            "cannot keep the output of a task in {}: {error}; TMPDIR can name another directory",
-            env::temp_dir().display()
-        ),
-    };
-    Error::Io(io::Error::other(text))
+        _ => no_room(error),
+    }
 }

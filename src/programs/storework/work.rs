@@ -1,8 +1,10 @@
-//! The main form of `storework`: connects a worker to the list, the signals and the terminal.
+//! The main form of `storework`: connects a worker to the command, the list, the signals and the terminal.
 
+use std::ffi::OsString;
 use std::io::{self, IsTerminal};
+use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::sync::{Arc, mpsc};
+use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
@@ -11,23 +13,20 @@ use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
 
-use super::display::{Display, MAX_NAMED, describe_failure};
+use super::collect;
+use super::display::{self, Bar, shown};
+use super::list::List;
 use super::options::Options;
-use super::slot::ProcessSlot;
-use super::template::Template;
+use super::output::Printer;
+use super::slot::{self, ProcessSlot};
+use super::template::{Template, quoted};
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
-use crate::client::work::{Job, Session, Settings, Worker};
+use crate::client::work::{
+    Adoption, Command, Job, Outages, Plan, Session, Settings, Worker, values,
+};
 use crate::programs::cli;
-use crate::sys;
-
-/// The most names that are registered at a time.
-const BATCH: usize = 5_000;
-
-/// The pause before a batch is registered. Ctrl-C can cut the last name of a pipeline short, and in this time the same
-/// signal stops the worker.
-const LINGER: Duration = Duration::from_millis(10);
 
 /// How long an interrupted worker may take to give its tasks back, after they have stopped.
 const RELEASE_TIME: Duration = Duration::from_secs(2);
@@ -37,61 +36,207 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 
 const REDRAW_PAUSE: Duration = Duration::from_millis(100);
 
-pub fn run(job: Job, name: &str, options: &Options) -> Result<ExitCode, Error> {
-    let template = Template::new(&options.command).map_err(Error::Usage)?;
-    let display = Arc::new(Display::new());
-    let is_typed = options.arg_file.is_none() && io::stdin().is_terminal();
+/// Runs a worker. `words` is the command unless there is a script, and `lists` starts with `:::` unless it is empty.
+pub fn run(
+    job: Job,
+    name: &str,
+    options: &Options,
+    words: &[OsString],
+    lists: &[OsString],
+) -> Result<ExitCode, Error> {
+    let mut command = Command {
+        words: words.iter().chain(&options.shell).cloned().collect(),
+        is_script: options.shell.is_some(),
+        has_columns: options.colsep.is_some() || options.max_args > 1 || !lists.is_empty(),
+        separator: options
+            .colsep
+            .as_ref()
+            .map(|pattern| pattern.as_str().into()),
+        group: options.max_args.into(),
+    };
+    let template = Template::new(&command);
+    template.check().map_err(Error::Usage)?;
+    // One machine may take its names from `:::`, and another from stdin.
+    command.has_columns = template.has_columns();
+    let list = List::open(options, lists)?;
+    collect::prepare(options)?;
+    adopt(&job, name, &command, options)?;
+    let is_typed = lists.is_empty() && options.arg_file.is_none() && io::stdin().is_terminal();
     if is_typed {
         warn!("reading names from the terminal, one per line; press Ctrl-D to finish");
     }
-    warn_about_dead_workers(&job);
-    let follows_progress = display.has_bar() && !is_typed;
+    let bar = Bar::new();
     let settings = Settings {
+        command,
+        halt: options.halt,
         ttl: options.ttl,
         retries: options.retries,
         resets_failed: options.retry_failed,
+        max_output: options.max_output as u64,
         max_outage: options.max_outage,
-        follows_progress,
+        follows_progress: bar.is_visible() && !is_typed && !options.dry_run,
     };
-    let (worker, has_ended) = (Arc::new(Worker::new(job, settings)), Shutdown::new());
+    if !settings.follows_progress {
+        bar.finish();
+    }
+    let worker = Arc::new(Worker::new(job, settings));
+    if options.dry_run {
+        return dry_run(&worker, list, &template, options.max_args.into());
+    }
+    warn_about_dead_workers(worker.job());
+    let plan = match work(&worker, list, &template, &bar, options)? {
+        Ok(plan) => plan,
+        Err(status) => return Ok(status),
+    };
+    mention_skipped(&worker, name);
+    if options.collects() {
+        return collect::run(worker.job(), name, options, &bar);
+    }
+    let (progress, failures) = (worker.progress(), worker.failures());
+    if progress.from_earlier_runs == 0
+        && progress.finished == progress.listed
+        && failures.is_empty()
+        && io::stderr().is_terminal()
+    {
+        warn!("{name}: {} done", counted(progress.listed, "task"));
+    }
+    Ok(display::summarize(&failures, progress.listed, &plan))
+}
+
+/// Fails if the job belongs to another command.
+fn adopt(job: &Job, name: &str, command: &Command, options: &Options) -> Result<(), Error> {
+    let adoption = Outages::new(options.max_outage).retry(|| {
+        if options.dry_run {
+            return job.adopt_in(&mut job.plan()?, command, options.change_command);
+        }
+        job.adopt(command, options.change_command)
+    })?;
+    Err(Error::Usage(match adoption {
+        Adoption::Accepted => return Ok(()),
+        Adoption::InUse(other, workers) => format!(
+            "the job {name} is running another command: {}\nuse that command, choose another job name, or stop its \
+             workers first: {}",
+            describe(&other),
+            workers.join(", ")
+        ),
+        Adoption::Used(other, count) => format!(
+            "the job {name} has finished {} with another command: {}\nto run all tasks again, use --forget or another \
+             job name; to keep the finished ones, add --change-command",
+            counted(count, "task"),
+            describe(&other)
+        ),
+    }))
+}
+
+/// Returns the options and the words that make up a command.
+fn describe(command: &Command) -> String {
+    let mut words = Vec::from_iter(
+        command
+            .separator
+            .iter()
+            .map(|text| format!("--colsep {}", quoted(text.as_bytes()))),
+    );
+    if command.group > 1 {
+        words.push(format!("-n {}", command.group));
+    }
+    words.push(if command.is_script { "--shell" } else { "--" }.into());
+    words.extend(command.words.iter().map(|word| quoted(word.as_bytes())));
+    words.join(" ")
+}
+
+/// Prints the command lines of the unfinished tasks, in groups of `group` names.
+fn dry_run(
+    worker: &Worker,
+    list: List,
+    template: &Template,
+    group: usize,
+) -> Result<ExitCode, Error> {
+    let (mut names, mut status) = (Vec::new(), ExitCode::SUCCESS);
+    let mut print = |names: &[Vec<u8>]| {
+        let mut lines = String::new();
+        for names in names.chunks(group) {
+            match template.describe(&Vec::from_iter(names.iter().flat_map(|name| values(name)))) {
+                Ok(line) => lines += &(line + "\n"),
+                Err(reason) => {
+                    error!("{} would fail: {reason}", shown(&names.join(&0)));
+                    status = ExitCode::FAILURE;
+                }
+            }
+        }
+        cli::print(&[lines.as_bytes()])
+    };
+    list.read(|batch| {
+        names.extend(worker.preview(batch)?);
+        print(names.drain(..names.len() - names.len() % group).as_slice())
+    })?;
+    print(&names)?;
+    Ok(status)
+}
+
+/// Runs the tasks of the list. The inner error is the exit status if the program cannot be executed.
+fn work(
+    worker: &Arc<Worker>,
+    list: List,
+    template: &Template,
+    bar: &Bar,
+    options: &Options,
+) -> Result<Result<Plan, ExitCode>, Error> {
+    let mut printer = Printer::new(bar.0.clone(), options.tag);
+    if options.keep_order {
+        printer.keep_order()?;
+    }
+    let (printer, has_ended) = (Arc::new(printer), Shutdown::new());
     let interruptible = stop_if_interrupted(
         worker.clone(),
-        display.clone(),
+        printer.clone(),
         has_ended.clone(),
         options.ttl,
     );
-    read_list(worker.clone(), options)?;
-    if follows_progress {
-        let (worker, display, has_ended) = (worker.clone(), display.clone(), has_ended.clone());
-        spawn(move || {
-            while !has_ended.wait_for(REDRAW_PAUSE) {
-                display.show(worker.progress());
+    let lister = worker.clone();
+    spawn(move || match list.read(|names| lister.add(names)) {
+        Ok(()) => lister.close(),
+        Err(error) => lister.fail(error),
+    })?;
+    let shared = (
+        worker.clone(),
+        printer.clone(),
+        bar.clone(),
+        has_ended.clone(),
+    );
+    spawn(move || {
+        let (worker, printer, bar, has_ended) = shared;
+        while !has_ended.wait_for(REDRAW_PAUSE) {
+            let progress = worker.progress();
+            if !bar.0.is_finished() {
+                bar.show_list(progress);
             }
-        })?;
-    } else {
-        display.finish();
-    }
+            if let Err(error) = printer.release(progress.first_unfinished) {
+                return worker.fail(error);
+            }
+        }
+    })?;
 
-    let count = options.jobs.map_or_else(sys::processors, usize::from);
-    let mut slots =
-        Vec::from_iter((0..count).map(|_| ProcessSlot::new(options, &template, &display)));
+    let (count, open_files) = slot::fit_to_open_files(options.jobs);
+    let mut slots = Vec::from_iter(
+        (0..count).map(|_| ProcessSlot::new(options, template, &printer, open_files)),
+    );
     let result = worker.run(&mut slots);
     let start_error = slots.into_iter().find_map(|slot| slot.start_error);
-    display.finish();
+    bar.finish();
+    let released = printer.release(usize::MAX);
     has_ended.request();
     // After an interruption, the process ends here.
     drop(interruptible);
     match (result, start_error) {
-        (Ok(()), _) => Ok(summarize(&worker, name)),
         (Err(error), Some(cause)) => {
             error!("{error}");
-            Ok(ExitCode::from(if cause == Errno::ENOENT {
+            Ok(Err(ExitCode::from(if cause == Errno::ENOENT {
                 127
             } else {
                 126
-            }))
+            })))
         }
-        (Err(error), None) => Err(error),
+        (result, _) => result.and_then(|plan| released.map(|()| Ok(plan))),
     }
 }
 
@@ -111,14 +256,14 @@ fn warn_about_dead_workers(job: &Job) {
 /// Makes a signal or `--timeout` stop the worker before it ends the process.
 fn stop_if_interrupted(
     worker: Arc<Worker>,
-    display: Arc<Display>,
+    printer: Arc<Printer>,
     has_ended: Shutdown,
     ttl: Duration,
 ) -> cli::Interruptible {
     cli::keeps_waiting("--timeout ends the whole worker, and --time-limit ends a single task");
     cli::say_if_interrupted(move || {
         worker.stop();
-        display.interrupt();
+        printer.interrupt();
         if !has_ended.wait_for(QUIET_TIME) {
             let limit = Session::grace(ttl) + RELEASE_TIME;
             warn!("stopping the tasks and giving them back, which takes at most {limit:.0?}");
@@ -128,84 +273,24 @@ fn stop_if_interrupted(
     })
 }
 
-/// Starts a thread that reads the names, and a thread that passes them to the worker in batches.
-fn read_list(worker: Arc<Worker>, options: &Options) -> Result<(), Error> {
-    let (input, is_null) = (cli::open_file(options.arg_file.as_deref())?, options.null);
-    if input.metadata().is_ok_and(|found| found.is_dir()) {
-        return Err(Error::Usage(
-            "the list is a directory; to work on its files, write: find DIR -type f | storework ...".into(),
-        ));
-    }
-    let ((sender, names), text) = (mpsc::sync_channel(BATCH), options.text);
-    let reader = spawn(move || {
-        text.read_names(input, is_null, |name| {
-            if !name.is_empty() {
-                // This fails only while the process is ending.
-                let _ = sender.send(name);
-            }
-            Ok(())
-        })
-    })?;
-    spawn(move || {
-        let listed = add_batches(&worker, &names)
-            .and_then(|()| reader.join().expect("reading does not panic"));
-        match listed {
-            Ok(()) => worker.close(),
-            Err(error) => worker.fail(error),
-        }
-    })?;
-    Ok(())
-}
-
-fn add_batches(worker: &Worker, names: &mpsc::Receiver<Vec<u8>>) -> Result<(), Error> {
-    for first in names {
-        let mut batch = vec![first];
-        batch.extend(names.try_iter().take(BATCH - 1));
-        thread::sleep(LINGER);
-        worker.add(batch)?;
-    }
-    Ok(())
-}
-
-/// Names the failed tasks, and returns the exit status.
-fn summarize(worker: &Worker, job: &str) -> ExitCode {
-    let (progress, failures) = (worker.progress(), worker.failures());
-    let tasks = counted(progress.listed, "task");
-    if progress.listed == 0 {
+/// Explains why a worker has run fewer tasks than its list has.
+fn mention_skipped(worker: &Worker, job: &str) {
+    let progress = worker.progress();
+    let (tasks, skipped) = (counted(progress.listed, "task"), progress.from_earlier_runs);
+    if progress.listed == 0 && progress.is_closed {
         warn!("the list has no names");
-    } else if progress.from_earlier_runs == progress.listed {
+    } else if skipped > 0 && skipped == progress.listed {
         warn!(
             "nothing to do: {job} has finished the {tasks} before; to start over, use --forget or another job name"
         );
-    } else if progress.from_earlier_runs > 0 {
-        warn!(
-            "skipped {} of {tasks}, which {job} had finished before",
-            progress.from_earlier_runs
-        );
-    } else if failures.is_empty() && io::stderr().is_terminal() {
-        warn!("{job}: {tasks} done");
+    } else if skipped > 0 {
+        warn!("skipped {skipped} of {tasks}, which {job} had finished before");
     }
-    if failures.is_empty() {
-        return ExitCode::SUCCESS;
-    }
-    for (name, record) in failures.iter().take(MAX_NAMED) {
-        error!("{}", describe_failure(name, record));
-    }
-    if failures.len() > MAX_NAMED {
-        error!(
-            "{} more have failed; --status --json lists them all",
-            failures.len() - MAX_NAMED
-        );
-    }
-    error!(
-        "{} of {tasks} failed; to try again, add --retry-failed",
-        failures.len()
-    );
-    ExitCode::FAILURE
 }
 
-fn spawn<T: Send + 'static>(
-    body: impl FnOnce() -> T + Send + 'static,
-) -> Result<thread::JoinHandle<T>, Error> {
-    thread::Builder::new().spawn(body).map_err(Error::Io)
+fn spawn(body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
+    thread::Builder::new()
+        .spawn(body)
+        .map(drop)
+        .map_err(Error::Io)
 }

@@ -8,7 +8,9 @@ use parking_lot::Mutex;
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::error::Error;
 use thrifty_p2p::testing::sys::simulated::thread;
-use thrifty_p2p::testing::work::{Job, Outcome, Settings, Slot, Task, Worker};
+use thrifty_p2p::testing::work::{
+    Attempt, Captured, Command, Failure, Job, Outcome, Settings, Slot, Worker,
+};
 
 use crate::cluster::{Cluster, client, location};
 use crate::kernel::{self, Host, Link, ProcessId, any, below, eventually, ms, now, sleep, up_to};
@@ -33,20 +35,25 @@ struct Run {
     is_complete: bool,
 }
 
-/// The workers of one job, whose tasks all take the same time.
+/// The workers of one job, whose tasks take the same time.
 #[derive(Clone)]
 struct Workers {
     ttl: Duration,
     task_time: Duration,
     /// The tasks that fail when their time is over.
     bad: Range<usize>,
+    /// The tasks that take no time.
+    quick: Range<usize>,
     /// Shared by all simulated processes. Never locked while a thread blocks.
     runs: Arc<Mutex<Vec<Run>>>,
 }
 
 impl Slot for Workers {
-    fn run(&mut self, task: &Task<'_>) -> Result<Outcome, Error> {
-        let (name, from) = (str::from_utf8(task.name).unwrap().parse().unwrap(), now());
+    fn run(&mut self, task: &Attempt<'_>) -> Result<Outcome, Error> {
+        let (name, from) = (
+            str::from_utf8(task.names[0]).unwrap().parse().unwrap(),
+            now(),
+        );
         let run = Run {
             name,
             host: kernel::host(),
@@ -58,23 +65,27 @@ impl Slot for Workers {
         let index = self.runs.lock().len();
         self.runs.lock().push(run);
         if BROKEN.contains(&run.host) {
-            return Ok(Outcome::Failed("broken".into()));
+            return Ok(Outcome::Failed(Failure::without_status("broken".into())));
         }
-        while now() < from + self.task_time {
+        while now() < from + self.task_time && !self.quick.contains(&name) {
             if task.session.has_ended() {
                 return Ok(Outcome::Stopped);
             }
-            sleep(ms(100));
+            sleep(self.task_time.min(ms(100)));
             self.runs.lock()[index].until = now();
         }
         if self.bad.contains(&name) {
-            return Ok(Outcome::Failed("bad".into()));
+            return Ok(Outcome::Failed(Failure::without_status("bad".into())));
         }
         self.runs.lock()[index].is_complete = true;
         Ok(Outcome::Done)
     }
 
-    fn publish(&mut self) -> Result<(), Error> {
+    fn output(&self) -> Option<Captured<'_>> {
+        None
+    }
+
+    fn publish(&mut self, _: &Attempt<'_>, _: bool) -> Result<(), Error> {
         Ok(())
     }
 }
@@ -83,37 +94,53 @@ fn job(node: Host) -> Job {
     Job::open(RingClient::connect(&location(node)).unwrap(), "job").unwrap()
 }
 
+fn work(
+    job: Job,
+    settings: Settings,
+    list: Range<usize>,
+    slots: &mut [Workers],
+) -> Result<(), Error> {
+    let worker = Arc::new(Worker::new(job, settings));
+    let (lister, names) = (worker.clone(), list.map(|name| name.to_string().into()));
+    let add = move || {
+        lister.add(names.collect()).unwrap();
+        lister.close();
+    };
+    thread::Builder::new().spawn(add).unwrap();
+    worker.run(slots).map(drop)
+}
+
 impl Workers {
     fn new(ttl: Duration, task_time: Duration) -> Workers {
         Workers {
             ttl,
             task_time,
             bad: 0..0,
+            quick: 0..0,
             runs: Arc::default(),
         }
     }
 
-    fn start(&self, host: Host, list: Range<usize>) -> ProcessId {
-        let settings = Settings {
+    fn settings(&self) -> Settings {
+        Settings {
+            command: Command {
+                group: 1,
+                ..Command::default()
+            },
+            halt: None,
             ttl: self.ttl,
             retries: 2,
             resets_failed: false,
+            max_output: 0,
             max_outage: ms(300_000),
             follows_progress: any(&[false, true]),
-        };
-        let mut slots = vec![self.clone(); SLOTS];
+        }
+    }
+
+    fn start(&self, host: Host, list: Range<usize>) -> ProcessId {
+        let (settings, mut slots) = (self.settings(), vec![self.clone(); SLOTS]);
         kernel::start(host, move || {
-            let worker = Arc::new(Worker::new(job(1), settings));
-            let (lister, names) = (
-                worker.clone(),
-                list.clone().map(|name| name.to_string().into()),
-            );
-            let add = move || {
-                lister.add(names.collect()).unwrap();
-                lister.close();
-            };
-            thread::Builder::new().spawn(add).unwrap();
-            worker.run(&mut slots).unwrap();
+            work(job(1), settings, list.clone(), &mut slots).unwrap();
             if BROKEN.contains(&host) {
                 return;
             }
@@ -218,6 +245,58 @@ fn only_the_running_tasks_of_a_dead_worker_run_again() {
         kernel::kill(victim);
         wait_for_exits(&[survivor, workers.start(103, 0..40)]);
         assert!(workers.check_exclusion() <= 40 + SLOTS);
+    });
+}
+
+#[test]
+fn quick_tasks_that_are_claimed_in_advance_survive_the_death_of_a_worker_and_of_a_node() {
+    simulate(2, || {
+        let cluster = Cluster::of(3, "");
+        let workers = Workers::new(ms(9_000), ms(5));
+        let [victim, survivor] = [101, 102].map(|host| workers.start_busy(host, 0..400));
+        sleep(up_to(200));
+        kernel::kill(victim);
+        sleep(up_to(100));
+        cluster.kill(any(&NODES));
+        wait_for_exits(&[survivor]);
+        assert!(workers.check_exclusion() <= 400 + 20 * SLOTS);
+    });
+}
+
+#[test]
+fn tasks_that_were_claimed_in_advance_do_not_wait_behind_slow_ones() {
+    simulate(1, || {
+        let _cluster = Cluster::of(3, "");
+        let workers = Workers {
+            quick: 0..40,
+            ..Workers::new(LONG_TTL, ms(20_000))
+        };
+        workers.start_busy(101, 0..60);
+        sleep(ms(2_000));
+        let status = job(1).status().unwrap();
+        assert_eq!((status.done, status.running.len()), (40, SLOTS));
+    });
+}
+
+#[test]
+fn of_two_workers_that_start_together_with_different_commands_only_one_runs_tasks() {
+    simulate(4, || {
+        let _cluster = Cluster::of(3, "");
+        let workers = Workers::new(LONG_TTL, ms(50));
+        let processes = [101, 102].map(|host| {
+            let (mut slots, mut settings) = ([workers.clone()], workers.settings());
+            settings.command.words.push(host.to_string().into());
+            kernel::start(host, move || {
+                let job = job(1);
+                sleep(up_to(10));
+                job.adopt(&settings.command, false).unwrap();
+                let _ = work(job, settings, 0..10, &mut slots);
+            })
+        });
+        wait_for_exits(&processes);
+        let mut counts = [101, 102].map(|host| workers.count(|run| run.host == host));
+        counts.sort();
+        assert_eq!(counts, [0, 10]);
     });
 }
 

@@ -1,0 +1,474 @@
+//! `Lister`: decides which task of a record is a worker's file, and when that worker should run it. It makes no calls.
+//!
+//! A task belongs to the *share* of one of the running workers that have listed it, chosen by rendezvous hashing.
+//! Shares only decide the order of the work, because any worker may claim any task on its list.
+
+use super::files::{Fingerprint, Input};
+use super::plan::Plan;
+use super::record::{Listing, Record, State, Task};
+use crate::base::rng::mix;
+use crate::hashing::rendezvous::hash;
+
+/// A worker does not add itself to this many listings of a task, unless the task is in its share or it claims the
+/// task. Dozens of machines with equal lists would otherwise all write every record.
+const MAX_LISTINGS: usize = 8;
+
+/// The groups of waiting tasks, in the order in which a worker takes them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Priority {
+    /// The task has finished, but only a digest can tell whether that was for a copy of this machine's file.
+    Compare,
+    /// The tasks that no other running worker has listed, and those that were interrupted.
+    Urgent,
+    /// This worker's share of the other tasks.
+    Own,
+    /// The shares of other workers. They are in a random order, or all helpers would compete for the same task.
+    Foreign(u64),
+    /// Retries come late and in rounds, by their number of failures. That gives the cause of a failure time to pass.
+    Retry(u32),
+}
+
+/// What a task means for one worker.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Standing {
+    Queued(Priority),
+    /// Another worker is running the task, or is to retry it.
+    Elsewhere,
+    Done,
+    Failed(Box<Task>),
+}
+
+/// A name on a worker's list.
+#[derive(Clone, Copy)]
+pub(super) struct Item<'a> {
+    pub name: &'a [u8],
+    pub position: usize,
+    pub input: Option<Input>,
+}
+
+/// A worker, and what it knows of the other workers.
+#[derive(Clone)]
+pub(super) struct Lister {
+    pub worker: u64,
+    pub session: String,
+    pub host: String,
+    /// A hash of the current directory.
+    pub directory: u32,
+    pub plan: Plan,
+}
+
+impl Lister {
+    /// Returns the fingerprints that this machine has recorded for a name.
+    pub fn known(&self, record: &Record, name: &[u8]) -> Vec<Fingerprint> {
+        let listings = record.tasks.iter().flat_map(|task| &task.listings);
+        let own = listings.filter(|listing| self.is_here(listing, name));
+        own.filter_map(|listing| listing.file).collect()
+    }
+
+    /// Enters this worker's listing, and returns its task. A second call changes nothing.
+    pub fn list<'a>(&self, record: &'a mut Record, item: Item<'_>) -> &'a mut Task {
+        let file = item.input.map(|input| input.fingerprint);
+        let chosen = self.choose(record, item).unwrap_or_else(|| {
+            record.tasks.push(Task::default());
+            record.tasks.len() - 1
+        });
+        // A task that no machine has any more was for an earlier version of a file.
+        let mut at = chosen;
+        for other in (0..record.tasks.len())
+            .rev()
+            .filter(|other| *other != chosen)
+        {
+            let listings = &mut record.tasks[other].listings;
+            let removed = listings.extract_if(.., |listing| self.replaces(listing, item.name));
+            if removed.count() > 0 && listings.is_empty() {
+                record.tasks.remove(other);
+                at -= usize::from(other < chosen);
+            }
+        }
+        let order = (self.worker, item.position);
+        record.order = Some(record.order.map_or(order, |earlier| earlier.min(order)));
+
+        let task = &mut record.tasks[at];
+        let is_here = |listing: &Listing| self.is_here(listing, item.name);
+        if task.run().is_none() {
+            task.file = task.file.or(file);
+        } else if task
+            .listings
+            .iter()
+            .any(|listing| is_here(listing) && listing.file == file)
+        {
+            // A run that skips finished tasks should not have to write them.
+            return task;
+        }
+        if task.listings.len() < MAX_LISTINGS
+            || task.listings.iter().any(is_here)
+            || task.run().is_none() && self.is_owner(task, item.name)
+        {
+            self.enter(task, item);
+        }
+        task
+    }
+
+    /// Claims a task that [`list`](Lister::list) has returned.
+    pub fn claim(&self, task: &mut Task, item: Item<'_>) {
+        self.enter(task, item);
+        task.file = item.input.map(|input| input.fingerprint).or(task.file);
+        task.state = State::Running {
+            session: self.session.clone(),
+            inode: item.input.map(|input| input.inode),
+        };
+    }
+
+    /// Judges a task that [`list`](Lister::list) has returned, and that no slot of this worker has.
+    pub fn standing(&self, task: &Task, item: Item<'_>) -> Standing {
+        Standing::Queued(match &task.state {
+            State::Finished(_) if needs_digest(task, item) => Priority::Compare,
+            State::Finished(run) if run.failure.is_none() => return Standing::Done,
+            State::Finished(_) => return Standing::Failed(Box::new(task.clone())),
+            // This claim is left from a write whose reply was lost.
+            State::Running { session, .. } if *session == self.session => Priority::Urgent,
+            State::Running { .. } => return Standing::Elsewhere,
+            _ if self.leaves_retry(task) => return Standing::Elsewhere,
+            State::Abandoned(_) => Priority::Urgent,
+            State::Waiting if task.failures > 0 => Priority::Retry(task.failures),
+            State::Waiting if self.peers(task).next().is_none() => Priority::Urgent,
+            State::Waiting if self.is_owner(task, item.name) => Priority::Own,
+            State::Waiting => Priority::Foreign(draw(item.name, !self.worker)),
+        })
+    }
+
+    /// Returns the position of the task that is for this machine's file, if there is one.
+    fn choose(&self, record: &Record, item: Item<'_>) -> Option<usize> {
+        let stamp = item.input.map(|input| input.fingerprint.stamp);
+        let rank = |task: &Task| {
+            let mut listings = task.listings.iter();
+            let earlier = listings.find(|listing| self.replaces(listing, item.name));
+            // A file that is gone has not changed. Commands such as `gzip` remove their files.
+            let is_unchanged =
+                |listing: &Listing| stamp.is_none() || stamp == listing.file.map(|file| file.stamp);
+            match (task.run(), earlier) {
+                (Some(_), _) if has_stamp(task, item) => Some(0),
+                _ if differs(task, item) => None,
+                (_, Some(earlier)) if is_unchanged(earlier) => Some(1),
+                (Some(_), Some(_)) => None,
+                _ => Some(2),
+            }
+        };
+        let ranked = record.tasks.iter().enumerate();
+        let (_, at) = ranked
+            .filter_map(|(at, task)| Some((rank(task)?, at)))
+            .min()?;
+        Some(at)
+    }
+
+    /// Puts this worker's listing in the place of those that it replaces.
+    pub fn enter(&self, task: &mut Task, item: Item<'_>) {
+        let (listings, file) = (
+            &mut task.listings,
+            item.input.map(|input| input.fingerprint),
+        );
+        if let Some(own) = listings
+            .iter_mut()
+            .find(|listing| listing.worker == self.worker)
+        {
+            own.file = file;
+            return;
+        }
+        let replaced = listings.extract_if(.., |listing| self.replaces(listing, item.name));
+        let failures = replaced.map(|listing| listing.failures).sum();
+        if listings.len() >= MAX_LISTINGS
+            && let Some(ended) = listings
+                .iter()
+                .position(|listing| !self.plan.is_alive(listing.worker))
+        {
+            listings.remove(ended);
+        }
+        listings.push(Listing {
+            worker: self.worker,
+            host: self.host.clone(),
+            directory: self.directory_of(item.name),
+            file,
+            failures,
+        });
+    }
+
+    fn directory_of(&self, name: &[u8]) -> u32 {
+        if name.starts_with(b"/") {
+            0
+        } else {
+            self.directory
+        }
+    }
+
+    fn is_here(&self, listing: &Listing, name: &[u8]) -> bool {
+        listing.host == self.host && listing.directory == self.directory_of(name)
+    }
+
+    /// Returns true for this worker's own listing, and for those of its earlier runs.
+    fn replaces(&self, listing: &Listing, name: &[u8]) -> bool {
+        listing.worker == self.worker
+            || self.is_here(listing, name) && !self.plan.is_alive(listing.worker)
+    }
+
+    /// Returns the listings of the other running workers.
+    fn peers<'a>(&self, task: &'a Task) -> impl Iterator<Item = &'a Listing> {
+        let is_peer = |listing: &&Listing| {
+            listing.worker != self.worker && self.plan.is_alive(listing.worker)
+        };
+        task.listings.iter().filter(is_peer)
+    }
+
+    fn is_owner(&self, task: &Task, name: &[u8]) -> bool {
+        self.peers(task)
+            .all(|peer| draw(name, peer.worker) < draw(name, self.worker))
+    }
+
+    /// Returns true if the task has failed less often on the machine of a peer. Some worker is always among those with
+    /// the fewest failures, so they cannot all wait for each other.
+    fn leaves_retry(&self, task: &Task) -> bool {
+        let failures = |host: &str, worker: u64| {
+            let on_host = task.listings.iter().filter(|listing| listing.host == host);
+            let of_worker = on_host.clone().filter(|listing| listing.worker == worker);
+            let count = |listing: &Listing| listing.failures;
+            (
+                on_host.map(count).sum::<u32>(),
+                of_worker.map(count).sum::<u32>(),
+            )
+        };
+        let own = failures(&self.host, self.worker);
+        self.peers(task)
+            .any(|peer| failures(&peer.host, peer.worker) < own)
+    }
+}
+
+fn draw(name: &[u8], worker: u64) -> u64 {
+    mix(hash(name) ^ mix(worker))
+}
+
+/// Returns true if a file has the size and the time with which the task's attempt has found it, or has left it.
+fn has_stamp(task: &Task, item: Item<'_>) -> bool {
+    let Some(Input {
+        fingerprint: own, ..
+    }) = item.input
+    else {
+        return false;
+    };
+    task.file
+        .is_some_and(|file| (file.stamp, file.sample) == (own.stamp, own.sample))
+        || task.run().is_some_and(|run| run.altered == Some(own.stamp))
+}
+
+/// Returns true if the task is known to be for another file. A machine that lacks the file cannot tell.
+fn differs(task: &Task, item: Item<'_>) -> bool {
+    let (Some(file), Some(input)) = (task.file, item.input) else {
+        return false;
+    };
+    // On a shared file system, the running command may be changing this very file. Its result will tell.
+    if matches!(task.state, State::Running { inode, .. } if inode == Some(input.inode)) {
+        return false;
+    }
+    let own = input.fingerprint;
+    file.sample != own.sample
+        || file
+            .digest
+            .zip(own.digest)
+            .is_some_and(|(one, other)| one != other)
+}
+
+fn needs_digest(task: &Task, item: Item<'_>) -> bool {
+    task.file.is_some_and(|file| file.digest.is_some())
+        && item
+            .input
+            .is_some_and(|input| input.fingerprint.digest.is_none())
+        && !has_stamp(task, item)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::work::record::Run;
+
+    const URGENT: Standing = Standing::Queued(Priority::Urgent);
+
+    /// Returns a worker. Those below 100 are running.
+    fn worker(worker: u64, host: &str) -> Lister {
+        Lister {
+            worker,
+            session: format!("{host}:{worker}"),
+            host: host.into(),
+            directory: 1,
+            plan: Plan {
+                newest: 1_000,
+                sessions: (0..100)
+                    .map(|number| (number.to_string(), number))
+                    .collect(),
+                ..Plan::default()
+            },
+        }
+    }
+
+    fn name(name: &[u8]) -> Item<'_> {
+        Item {
+            name,
+            position: 0,
+            input: None,
+        }
+    }
+
+    fn file(stamp: u64, sample: u64, digest: Option<u64>) -> Item<'static> {
+        let fingerprint = Fingerprint {
+            stamp,
+            sample,
+            digest,
+        };
+        Item {
+            input: Some(Input {
+                fingerprint,
+                size: 0,
+                inode: stamp,
+            }),
+            ..name(b"a")
+        }
+    }
+
+    fn list(record: &mut Record, lister: &Lister, item: Item<'_>) -> Standing {
+        let standing = lister.standing(lister.list(record, item), item);
+        let before = record.clone();
+        lister.list(record, item);
+        assert_eq!(*record, before, "a second listing has changed the record");
+        standing
+    }
+
+    /// Returns a record whose task an ended worker on the host `a` has finished.
+    fn finished(item: Item<'_>, altered: Option<u64>) -> Record {
+        let mut record = Record::default();
+        worker(100, "a").list(&mut record, item).state = State::Finished(Run {
+            altered,
+            ..Run::default()
+        });
+        record
+    }
+
+    #[test]
+    fn a_changed_file_replaces_its_task_and_a_different_file_gets_another() {
+        let changed = file(2, 2, None);
+        for (host, item, standing, tasks) in [
+            ("a", file(1, 1, None), Standing::Done, 1),
+            ("a", name(b"a"), Standing::Done, 1),
+            ("a", changed, URGENT, 1),
+            ("a", file(2, 1, None), URGENT, 1),
+            ("b", file(2, 1, None), Standing::Done, 1),
+            ("b", name(b"a"), Standing::Done, 1),
+            ("b", changed, URGENT, 2),
+            ("b", file(1, 2, None), URGENT, 2),
+        ] {
+            let mut record = finished(file(1, 1, None), None);
+            assert_eq!(list(&mut record, &worker(1, host), item), standing);
+            assert_eq!(record.tasks.len(), tasks);
+        }
+    }
+
+    #[test]
+    fn a_result_stays_while_some_machine_has_the_old_file() {
+        let mut record = finished(file(1, 1, None), None);
+        list(&mut record, &worker(101, "b"), file(5, 1, None));
+        assert_eq!(list(&mut record, &worker(1, "a"), file(2, 2, None)), URGENT);
+        assert_eq!(record.tasks[0].hosts(), ["b"]);
+        list(&mut record, &worker(2, "b"), file(6, 2, None));
+        assert_eq!(
+            (record.tasks.len(), record.tasks[0].hosts()),
+            (1, vec!["a", "b"])
+        );
+    }
+
+    #[test]
+    fn large_files_need_a_digest_only_if_their_stamps_differ() {
+        for (item, standing) in [
+            (file(1, 1, None), Standing::Done),
+            (file(2, 1, None), Standing::Queued(Priority::Compare)),
+            (file(2, 1, Some(7)), Standing::Done),
+            (file(2, 1, Some(8)), URGENT),
+        ] {
+            let mut record = finished(file(1, 1, Some(7)), None);
+            assert_eq!(list(&mut record, &worker(1, "b"), item), standing);
+        }
+    }
+
+    #[test]
+    fn a_file_that_its_own_task_changes_does_not_run_again_on_any_machine() {
+        for host in ["a", "b"] {
+            let mut record = finished(file(1, 1, None), Some(2));
+            assert_eq!(
+                list(&mut record, &worker(1, host), file(2, 2, None)),
+                Standing::Done
+            );
+        }
+        let (mut record, first, mut halfway) =
+            (Record::default(), worker(1, "a"), file(3, 3, None));
+        first.claim(first.list(&mut record, file(1, 1, None)), file(1, 1, None));
+        halfway.input.as_mut().unwrap().inode = 1;
+        assert_eq!(
+            list(&mut record, &worker(2, "b"), halfway),
+            Standing::Elsewhere
+        );
+    }
+
+    #[test]
+    fn a_finished_task_of_format_1_stays_finished_until_its_file_changes() {
+        let mut record = Record::decode(b"1 done 0 a:1:f").unwrap();
+        assert_eq!(
+            list(&mut record, &worker(100, "a"), file(1, 1, None)),
+            Standing::Done
+        );
+        assert_eq!(
+            list(&mut record, &worker(101, "b"), file(2, 2, None)),
+            Standing::Done
+        );
+        assert_eq!(list(&mut record, &worker(1, "a"), file(3, 3, None)), URGENT);
+    }
+
+    #[test]
+    fn each_task_has_one_owner_and_few_listings_however_many_workers_list_it() {
+        let workers = Vec::from_iter((0..30).map(|number| worker(number, &number.to_string())));
+        let (mut shares, mut listings) = ([0; 30], 0);
+        for number in 0..900_u32 {
+            let (mut record, bytes) = (Record::default(), number.to_le_bytes());
+            for worker in &workers {
+                list(&mut record, worker, name(&bytes));
+            }
+            listings += record.tasks[0].listings.len();
+            for worker in &workers {
+                if list(&mut record, worker, name(&bytes)) == Standing::Queued(Priority::Own) {
+                    shares[worker.worker as usize] += 1;
+                }
+            }
+        }
+        assert_eq!(shares.iter().sum::<u32>(), 900);
+        assert!(
+            shares.iter().all(|share| (12..50).contains(share)),
+            "{shares:?}"
+        );
+        assert!(listings < 900 * 10, "{listings}");
+    }
+
+    #[test]
+    fn a_retry_goes_to_the_running_machine_on_which_it_has_failed_least() {
+        let (mut record, retry) = (Record::default(), Standing::Queued(Priority::Retry(1)));
+        list(&mut record, &worker(1, "a"), name(b"a"));
+        list(&mut record, &worker(100, "ended"), name(b"a"));
+        (
+            record.tasks[0].failures,
+            record.tasks[0].listings[0].failures,
+        ) = (1, 1);
+        assert_eq!(list(&mut record, &worker(1, "a"), name(b"a")), retry);
+        assert_eq!(list(&mut record, &worker(2, "b"), name(b"a")), retry);
+        assert_eq!(
+            list(&mut record, &worker(1, "a"), name(b"a")),
+            Standing::Elsewhere
+        );
+        assert_eq!(
+            list(&mut record, &worker(3, "a"), name(b"a")),
+            Standing::Elsewhere
+        );
+    }
+}
