@@ -7,6 +7,7 @@ Build the commands with `cargo build --release --bins` first. The script starts 
 from __future__ import annotations
 
 import random
+import resource
 import shutil
 import subprocess
 import tempfile
@@ -15,6 +16,7 @@ import uuid
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
+from itertools import product
 from statistics import median
 
 from servers import parser, start_store
@@ -63,32 +65,43 @@ def balance(storework: list[str], rounds: int) -> None:
         print(f"{title}: {median(times) / ideal:.3f} of the ideal {ideal:.1f} s", flush=True)
 
 
-def cost(storework: list[str], rounds: int) -> None:
-    """Measures the time for each run of `true`. The programs take turns."""
+def cost(storework: list[str], rounds: int, sizes: list[int]) -> None:
+    """Measures how many runs of `true` finish in a second. The programs take turns.
+
+    The workers of `storework` all get the whole list. The other programs cannot share one, so each gets a part.
+    """
     if shutil.which("parallel") is None:
         raise SystemExit("GNU parallel is not installed")
-    names = range(2_000)
-    for slots in (1, SLOTS):
-        times: dict[str, list[float]] = {}
+    for size, workers in product(sizes, (1, WORKERS)):
+        parts = [range(first, size, workers) for first in range(workers)]
+        rates: dict[str, list[float]] = {}
         for _ in range(rounds):
-            for title, command in {
-                "storework": new_job(storework, slots, "true"),
-                "parallel": ["parallel", f"-j{slots}", "true"],
-                "xargs": ["xargs", f"-P{slots}", "-n1", "true"],
+            job = new_job(storework, SLOTS, "true")
+            for title, (command, lists) in {
+                "storework": (job, [range(size)] * workers),
+                "parallel": (["parallel", f"-j{SLOTS}", "true"], parts),
+                "xargs": (["xargs", f"-P{SLOTS}", "-n1", "true"], parts),
             }.items():
-                times.setdefault(title, []).append(1000 * run(command, [names])[0] / len(names))
-        print(f"-j{slots}:", ", ".join(f"{title} {median(ms):.2f} ms" for title, ms in times.items()))
+                rates.setdefault(title, []).append(size / run(command, lists)[0])
+        figures = ", ".join(f"{title} {median(rate):,.0f}" for title, rate in rates.items())
+        print(f"{size:,} tasks, {workers} x -j{SLOTS}: {figures}", flush=True)
 
 
 def scale(storework: list[str], sizes: list[int]) -> None:
-    """Gives all workers the same list, and checks that each name is printed once."""
+    """Gives all workers the same list, and checks that each name is printed once and collected in order."""
     for size in sizes:
         job = new_job(storework, SLOTS, "echo")
-        seconds, lines = run(job, [range(size)] * WORKERS)
-        if sorted(map(int, lines)) != list(range(size)):
-            raise SystemExit(f"the {len(lines)} lines of output are not the {size} names")
+        seconds, printed = run(job, [range(size)] * WORKERS)
+        peak = resource.getrusage(resource.RUSAGE_CHILDREN).ru_maxrss / 1024
         resumed, _ = run(job, [range(size)])
-        print(f"{size:,} names: {seconds:.1f} s, and {resumed:.2f} s to skip them all", flush=True)
+        collecting, collected = run([*job[: job.index("--")], "--output"], [[]])
+        if not sorted(map(int, printed)) == list(map(int, collected)) == list(range(size)):
+            raise SystemExit(f"the output is not the {size} names")
+        print(
+            f"{size:,} names: {seconds:.1f} s in at most {peak:.0f} MiB, {resumed:.2f} s to skip them all, "
+            f"{collecting:.2f} s to collect them",
+            flush=True,
+        )
 
 
 def main() -> None:
@@ -96,7 +109,7 @@ def main() -> None:
     choices.add_argument("measure", choices=["balance", "cost", "scale"])
     choices.add_argument("--data", action="store_true", help="sync every write to disk")
     choices.add_argument("--rounds", type=int, default=3, help="rounds for each figure (default: 3)")
-    choices.add_argument("--names", type=int, nargs="+", default=[10**4, 10**5, 10**6], help="for scale")
+    choices.add_argument("--names", type=int, nargs="+", default=[10**4, 10**5], help="for cost and scale")
     options = choices.parse_args()
     with ExitStack() as stack:
         disk = ["--data", "data"] if options.data else []
@@ -105,7 +118,7 @@ def main() -> None:
         if options.measure == "balance":
             balance(storework, options.rounds)
         elif options.measure == "cost":
-            cost(storework, options.rounds)
+            cost(storework, options.rounds, options.names)
         else:
             scale(storework, options.names)
 
