@@ -234,7 +234,7 @@ class ServiceTest(Case):
     def test_a_node_on_loopback_gets_a_warning_if_its_cluster_has_other_hosts(self) -> None:
         self.start(advertise="127.0.0.2")
         with (
-            patch("thrifty_p2p.service.is_local", lambda name: name.startswith("127.0.0.1:")),
+            patch("thrifty_p2p._node.is_local", lambda name: name.startswith("127.0.0.1:")),
             self.assertLogs("thrifty_p2p", "WARNING") as logged,
         ):
             self.start("127.0.0.2", advertise="127.0.0.1")
