@@ -5,6 +5,10 @@ has no tags. Nodes started with the `location` command use these methods to talk
 Once per second, the node asks every member for its member list. This is how it detects dead members, and
 how it finds members whose `add` call it missed. The approach works for up to a few dozen nodes.
 
+The node also invites its former members, in case one has restarted without a peer. An invitation is an `add`
+of the caller whose only authority is the caller itself. The invited node ignores it if that node was told to
+start a new cluster or to join other peers. Otherwise a reused address would merge two clusters.
+
 With the variables THRIFTY_TLS_CERT, THRIFTY_TLS_KEY and THRIFTY_TLS_CA, the node and `calling` use TLS, and
 every caller needs a certificate of the CA. Without them, the node refuses the hosts that it does not trust.
 """
@@ -23,6 +27,7 @@ from ._calling import TIMEOUT, calling
 from ._connection import FAILURES, CallFailed, is_unknown_method
 from ._discovery import is_of_other_user
 from ._errors import Unavailable
+from ._former_members import FormerMembers
 from ._keys import K, Key, several
 from ._parallel import at_each
 from ._peers import PROBED, failure_of_all, pause
@@ -75,6 +80,8 @@ class Node:
         self._has_left = threading.Event()
         self._is_searching = False  # true while the node looks for a cluster on this host
         self._probed: Iterable[str] = ()  # the nodes that were members, or may become members
+        self._former_members = FormerMembers()
+        self._accepts_invitations = False
         self._trust = Trust(Networks([], name), self.known)
 
     @classmethod
@@ -93,6 +100,7 @@ class Node:
         If no peers are given, the node uses the peers in THRIFTY_PEER, or else looks for a node of the same
         service on this host. If no peer responds, this method raises `Unavailable`, with two exceptions. The
         node starts a new cluster instead if no peers were named, or if it is one of the named peers itself.
+        Such a node returns to its former cluster when a member of that cluster calls it.
 
         With `bootstrap=True`, the node starts a new cluster without contacting any peer. With `search=True`,
         it ignores the named peers and looks on this host. `advertise` is the node's address, and defaults to
@@ -113,11 +121,14 @@ class Node:
         try:
             others = node._search_host() if node._is_searching else node._others_among(named)
             node._is_searching = False
-            node._join_any(others, must_join=bool(named) and others == named)
+            must_join = bool(named) and others == named
+            node._join_any(others, must_join)
         except BaseException:
             server.stop()
             raise
+        node._accepts_invitations = not bootstrap and not must_join
         threading.Thread(target=node._run, args=(server, others), daemon=True).start()
+        threading.Thread(target=node._invite_former_members, daemon=True).start()
         if is_on_loopback(node) and not all(map(is_local, node.known())):
             log.warning("members on other hosts cannot reach %s: set --advertise (or advertise=)", node.name)
         log.info("Starting the server at %s...", node.name)
@@ -312,12 +323,30 @@ class Node:
         except FAILURES as e:
             return set() if isinstance(e, ConnectionError) else None
 
+    def _invite_former_members(self) -> None:
+        """Runs on a thread of its own, so that hosts which stay silent for good do not delay the probes."""
+        while not self.leaving.wait(PROBE_PAUSE):
+            with suppress(RuntimeError):  # no thread could be started, so try again in the next round
+                at_each(self._former_members.next_round(time.monotonic()), self._invite)
+
+    def _invite(self, name: str) -> None:
+        with suppress(*FAILURES), calling(name) as node:
+            # A node that is still searching or leaving does not list itself.
+            if name in self._members_at(node) and not self.leaving.is_set():
+                node.add(location_of(self.name), [location_of(self.name)])
+                if self.name in self._members_at(node):
+                    self._change(name, is_member=True)
+
     def _change(self, name: str, is_member: bool) -> None:
         with self._lock:
             members = self.known()
             if is_member == (name in members) or (is_member and len(members) >= MAX_KNOWN):
                 return
             self._ring = Ring(members ^ {name})
+            if is_member:
+                self._former_members.forget(name)
+            else:
+                self._former_members.remember(name, time.monotonic())
         log.info("%s %s", "added" if is_member else "removed", name)
 
     def _forward(self, method: str, name: str, authorities: set[str]) -> None:
@@ -351,10 +380,11 @@ class Node:
         self.add(location, [])
 
     def add(self, location: Location, authorities: Iterable[Location]) -> None:
-        name = name_of(location)
-        if name != self.name:
+        name, informed = name_of(location), set(map(name_of, authorities))
+        is_invitation = informed == {name}
+        if name != self.name and (self._accepts_invitations or not is_invitation):
             self._change(name, is_member=True)
-            self._forward("add", name, {self.name, name, *map(name_of, authorities)})
+            self._forward("add", name, {self.name, name, *informed})
 
     def remove(self, location: Location, authorities: Iterable[Location]) -> None:
         name = name_of(location)

@@ -10,6 +10,8 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections import Counter
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -20,6 +22,7 @@ from unittest.mock import patch
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually
 
 from thrifty_p2p import Network, Node, Unavailable
+from thrifty_p2p.address import name_of
 from thrifty_p2p.gen.diststore import Store
 from thrifty_p2p.gen.locator import Locator
 
@@ -239,3 +242,37 @@ class ServiceTest(Case):
         ):
             self.start("127.0.0.2", advertise="127.0.0.1")
         self.assertIn("--advertise", logged.output[0])
+
+    def test_the_first_node_rejoins_after_it_has_left_or_was_killed(self) -> None:
+        command, first = ["-m", "thrifty_p2p", "--advertise", "127.0.0.2"], "127.0.0.2:9900"
+        with patch("thrifty_p2p._node.PROBE_PAUSE", 0.05):
+            self.serve(*command)
+            others = [self.start(first, advertise="127.0.0.3") for _ in range(2)]
+            network = self.enterContext(Network(first))
+            for ending in signal.SIGTERM, signal.SIGKILL:
+                eventually("all know it", lambda: all(len(node.known()) == 3 for node in others))
+                self.nodes[first].send_signal(ending)
+                self.nodes[first].wait(SOON)
+                eventually(
+                    "it is gone", lambda: not any(first in {*it.known(), *it._probed} for it in others)
+                )
+                self.assertIn("Initiating the network...", self.serve(*command).read_text())
+                eventually("it has rejoined", lambda: len(network.members()) == 3)
+
+    def test_a_former_member_stays_away_if_it_was_told_to_start_or_join_another_cluster(self) -> None:
+        invited: Counter[str] = Counter()
+
+        class Counting(Node):
+            def add(self, location: Any, authorities: Iterable[Any]) -> None:
+                super().add(location, authorities)
+                invited[self.name] += name_of(location) == old.name
+
+        with patch("thrifty_p2p._node.PROBE_PAUSE", 0.05):
+            old = self.start(bootstrap=True)
+            for node in [self.start(old.name), self.start(old.name)]:
+                node.close()
+            eventually("they are gone", lambda: old.known() == {old.name} and not old._probed)
+            founder = self.start(bootstrap=True, handler=Counting)
+            joiner = self.start(founder.name, handler=Counting)
+            eventually("both were invited", lambda: min(invited[founder.name], invited[joiner.name]) > 1)
+        self.assertEqual((old.known(), founder.known()), ({old.name}, {founder.name, joiner.name}))
