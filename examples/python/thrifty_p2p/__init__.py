@@ -13,8 +13,8 @@ The modules whose names start with an underscore are private. From the bottom up
 address, _keys, _ring, _rendezvous, _share, _cancellation, _parallel, _tls, _connection, _background, _pool,
 _liveness and _peers. The clients (_network, _router, _transactions, _updates, _watches, _claim, _local_queue,
 _lease, _delivery, _locks, _status, _store, _awaiting, aio) and the node (_server, _calling,
-_former_members, _node, _peer_variable, service) build on them.
-`gen` holds the Thrift interfaces and their stubs.
+_former_members, _hooks, _node, _peer_variable, service) build on them. `gen` holds the Thrift interfaces and
+their stubs.
 """
 
 from ._errors import Conflict, Error, LockBusy, LockLost, RefusalKind, Refused, Unavailable

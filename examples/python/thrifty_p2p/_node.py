@@ -15,10 +15,11 @@ every caller needs a certificate of the CA. Without them, the node refuses the h
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import TypeVar
@@ -26,14 +27,15 @@ from typing import TypeVar
 from ._calling import TIMEOUT, calling
 from ._connection import FAILURES, CallFailed, is_unknown_method
 from ._discovery import is_of_other_user
-from ._errors import Unavailable
+from ._errors import Error, Unavailable
 from ._former_members import FormerMembers
+from ._hooks import Hooks
 from ._keys import K, Key, several
 from ._parallel import at_each
 from ._peers import PROBED, failure_of_all, pause
 from ._rendezvous import Rendezvous
 from ._ring import Ring
-from ._server import Server, log
+from ._server import STOP_CHECK, Server, log
 from ._share import Share, follow
 from ._tls import Tls
 from ._trust import Networks, Trust, given_networks
@@ -58,6 +60,8 @@ PROBE_PAUSE = 1.0
 DOWN_AFTER = 3  # a member is removed after this many consecutive failed probes
 FORGET_AFTER = 600  # a silent node is probed this many times, so the cluster can heal after a partition
 MAX_KNOWN = 5000
+LINGER = 0.2  # how long a node serves after its handoff, for members that have only just heard that it left
+CLOSE_MARGIN = 10 * TIMEOUT  # the time for the calls to other nodes before and after the handoff
 
 N = TypeVar("N", bound="Node")
 
@@ -67,9 +71,14 @@ class Node:
 
     If a client calls a Thrift method that the class does not implement, the node replies with an "unknown
     method" error, as a legacy node does.
+
+    A subclass can override the hooks `on_added`, `on_removed` and `on_leave`. Once the node has joined, one
+    background thread calls them in the order of the events. A hook may block and may call other nodes, while
+    the node keeps serving and `ring()` keeps changing. If a hook raises an exception, the node logs it.
     """
 
     service_chain = ["locator.Base", "locator.Locator"]
+    leave_timeout = 30.0  # how long a leaving node waits for its remaining hooks, in seconds
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -82,6 +91,8 @@ class Node:
         self._probed: Iterable[str] = ()  # the nodes that were members, or may become members
         self._former_members = FormerMembers()
         self._accepts_invitations = False
+        self._hooks = Hooks()
+        self._handoff_failure: str | None = "the node did not leave in time for its handoff"
         self._trust = Trust(Networks([], name), self.known)
 
     @classmethod
@@ -94,6 +105,7 @@ class Node:
         search: bool = False,
         trust: str | Iterable[str] = (),
         processor: type = Locator.Processor,
+        arguments: Mapping[str, object] | None = None,
     ) -> N:
         """Starts a node in background threads, and joins the cluster of the first peer that responds.
 
@@ -108,12 +120,14 @@ class Node:
 
         `trust` names the networks whose hosts may call the node without TLS, besides this host, the peers and
         the members. It defaults to THRIFTY_TRUST, or else to the networks that the cluster trusts.
+
+        `arguments` are passed by keyword to the constructor of a subclass, after the node's name.
         """
         named = [] if bootstrap or search else all_peers(given_peers(peers))
         networks = given_networks(trust)
         ports = PORTS if port is None else [port]
         server = Server(advertise or own_address(named), ports, Tls.of_environment())
-        node, calling._advertised = cls(server.name), split(server.name)[0]
+        node, calling._advertised = cls(server.name, **(arguments or {})), split(server.name)[0]
         node._trust = Trust(Networks(networks, node.name), lambda: [*node.known(), *node._probed])
         node._trust.add_peers(named)
         node._is_searching = not named and not bootstrap
@@ -127,12 +141,17 @@ class Node:
             server.stop()
             raise
         node._accepts_invitations = not bootstrap and not must_join
-        threading.Thread(target=node._run, args=(server, others), daemon=True).start()
-        threading.Thread(target=node._invite_former_members, daemon=True).start()
         if is_on_loopback(node) and not all(map(is_local, node.known())):
             log.warning("members on other hosts cannot reach %s: set --advertise (or advertise=)", node.name)
-        log.info("Starting the server at %s...", node.name)
-        return node
+        node._hooks.start()
+        threading.Thread(target=node._run, args=(server, others), daemon=True).start()
+        try:
+            threading.Thread(target=node._invite_former_members, daemon=True).start()
+            log.info("Starting the server at %s...", node.name)
+            return node
+        except BaseException:  # after Ctrl-C the caller has no node to close, but this one may hold state
+            node.close()
+            raise
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}, one of {len(self._ring.nodes)}>"
@@ -144,10 +163,34 @@ class Node:
         self.close()
 
     def close(self) -> None:
-        """Leaves the cluster and releases the port. Does nothing when called in a forked child process."""
-        if self._process == os.getpid():
-            self.leaving.set()
-            self._has_left.wait(10 * TIMEOUT)
+        """Leaves the cluster, waits for `on_leave`, and releases the port.
+
+        Raises `Error` if `on_leave` has raised an exception or has not returned within `leave_timeout`. Does
+        not wait when called in a hook, and does nothing when called in a forked child process.
+        """
+        if self._process != os.getpid():
+            return
+        self.leaving.set()
+        if self._hooks.is_current_thread():
+            return
+        deadline = time.monotonic() + self.leave_timeout + CLOSE_MARGIN
+        # A signal may reach another thread. Its handler then runs only when this thread wakes up.
+        while not self._has_left.wait(STOP_CHECK) and time.monotonic() < deadline:
+            pass
+        if self._handoff_failure:
+            raise Error(self._handoff_failure) from self._hooks.failure
+
+    def on_added(self, member: str) -> None:
+        """Called after another node was put on the ring, including the members found while joining."""
+
+    def on_removed(self, member: str) -> None:
+        """Called after another node was taken off the ring, because it has left or stopped answering."""
+
+    def on_leave(self) -> None:
+        """Called last, to hand over state. The node is off the ring by then, but still serves calls.
+
+        The node goes on removing dead members meanwhile, so a handoff that fails is worth repeating.
+        """
 
     def known(self) -> set[str]:
         """Returns the names of the members that this node knows."""
@@ -279,12 +322,27 @@ class Node:
     def _run(self, server: Server, peers: list[str]) -> None:
         # Probe the peers too. Peers that started at the same time may have formed separate clusters.
         misses = {f"{address}:{port}": 0 for host, port in map(split, peers) for address in resolve(host)[:1]}
-        while not self.leaving.wait(PROBE_PAUSE):
-            with suppress(RuntimeError):  # no thread could be started, so try again in the next round
-                misses = self._probed = self._probe_all(misses)
+        misses = self._probe_until(self.leaving, math.inf, misses)
         self.leave_network()
+        self._hooks.finish_with(self.on_leave)
+        self._probe_until(self._hooks.finished, time.monotonic() + self.leave_timeout, misses)
+        self._handoff_failure = self._failure_of_handoff()
+        if self.known():
+            time.sleep(LINGER)
         server.stop()
         self._has_left.set()
+
+    def _failure_of_handoff(self) -> str | None:
+        if not self._hooks.finished.is_set():
+            return f"the handoff did not finish within {self.leave_timeout:g} seconds"
+        return f"the handoff failed: {self._hooks.failure!r}" if self._hooks.failure else None
+
+    def _probe_until(self, event: threading.Event, deadline: float, misses: dict[str, int]) -> dict[str, int]:
+        """Repeats `_probe_all` until `event` is set or the deadline passes. Returns the latest `misses`."""
+        while not event.wait(min(PROBE_PAUSE, deadline - time.monotonic())) and time.monotonic() < deadline:
+            with suppress(RuntimeError):  # no thread could be started, so try again in the next round
+                misses = self._probed = self._probe_all(misses)
+        return misses
 
     def _probe_all(self, misses: dict[str, int]) -> dict[str, int]:
         """Probes all members and all nodes in `misses`, and adds or removes members accordingly.
@@ -317,7 +375,7 @@ class Node:
             with calling(name) as node:
                 listed = self._members_at(node)
                 self._follow_trust(name, node)
-                if self.name not in listed:
+                if self.name not in listed and not self.leaving.is_set():
                     node.add(location_of(self.name), list(map(location_of, listed)))
                 return listed
         except FAILURES as e:
@@ -347,6 +405,9 @@ class Node:
                 self._former_members.forget(name)
             else:
                 self._former_members.remember(name, time.monotonic())
+            # Queued under the lock, so that the hooks get the changes in the order in which they were made.
+            if name != self.name:
+                self._hooks.report(self.on_added if is_member else self.on_removed, name)
         log.info("%s %s", "added" if is_member else "removed", name)
 
     def _forward(self, method: str, name: str, authorities: set[str]) -> None:

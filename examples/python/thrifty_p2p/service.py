@@ -2,7 +2,8 @@
 
 To write your own service, define a Thrift interface that extends `locator.Locator`. Derive its handler from
 `Node`, set `service_chain`, add your methods, and pass the class to `serve`. A method can look up the owner
-of a key with `ring()`, and call the owner with `calling`. The guide's page on Python has a complete example.
+of a key with `ring()`, and call the owner with `calling`. The hooks of `Node` move state when the ring
+changes, and `option_parser` takes options of your own. The guide's page on Python has a complete example.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import logging
 import os
 import signal
 import sys
+import time
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from ipaddress import ip_address
@@ -26,25 +29,36 @@ from ._server import STOP_CHECK, log
 from .address import FIRST_PORT, matching, own_address
 from .gen.locator import Locator
 
-__all__ = ["FAILURES", "Node", "calling", "main", "options", "serve"]
+__all__ = ["FAILURES", "Node", "calling", "main", "option_parser", "options", "serve"]
 
 DENIED = 7  # the exit status of a node that its peers do not trust
+INTERRUPTED = 130  # the exit status after a second signal
+REPEATED_AFTER = 0.5  # an earlier second signal is a duplicate, such as the `timeout` command sends
 INCLUDE_DIR = Path(__file__).with_name("gen")  # holds locator.thrift and diststore.thrift, for `thrift -I`
 
 
-def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> None:
-    """Runs a node as the main program. Logs to stderr, and serves until Ctrl-C, SIGTERM or a `die()` call."""
+def serve(
+    handler: type[Node],
+    processor: type,
+    options: argparse.Namespace,
+    *,
+    arguments: Mapping[str, object] | None = None,
+) -> None:
+    """Runs a node as the main program. Logs to stderr, and serves until Ctrl-C, SIGTERM or a `die()` call.
+
+    `arguments` are passed by keyword to the constructor of `handler`. The program exits with status 1 if the
+    handoff fails, and with status 130 if a second signal ends it early.
+    """
     logging.basicConfig(level=logging.INFO, format="%(message)s")
-    for name in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(name, signal.default_int_handler)
+    _interrupt_on_signals()
     try:
         with suppress(KeyboardInterrupt):
-            node, variable = _start(handler, processor, options)
+            node, variable = _start(handler, processor, options, arguments)
             with node:
                 if variable:
                     _join_later(node, variable)
                 # A signal may reach another thread. Its handler then runs only when this thread wakes up.
-                while not node.leaving.wait(STOP_CHECK):
+                while not node._has_left.wait(STOP_CHECK):
                     pass
     except (Error, ValueError) as e:
         print(e, file=sys.stderr)
@@ -52,13 +66,35 @@ def serve(handler: type[Node], processor: type, options: argparse.Namespace) -> 
     log.info("done.")
 
 
+def _interrupt_on_signals() -> None:
+    """Makes the first Ctrl-C or SIGTERM raise `KeyboardInterrupt`, and a later one exit the program."""
+    first_at: float | None = None
+
+    def interrupt(*_: object) -> None:
+        nonlocal first_at
+        if first_at is None:
+            first_at = time.monotonic()
+            raise KeyboardInterrupt
+        if time.monotonic() >= first_at + REPEATED_AFTER:
+            log.error("exiting immediately, without waiting for the handoff")
+            sys.exit(INTERRUPTED)
+
+    for name in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(name, interrupt)
+
+
 def _start(
-    handler: type[Node], processor: type, options: argparse.Namespace
+    handler: type[Node], processor: type, options: argparse.Namespace, arguments: Mapping[str, object] | None
 ) -> tuple[Node, PeerVariable | None]:
     """Starts the node. Also returns THRIFTY_PEER if the node had to start without the peers in it."""
     trust = getattr(options, "trust", None) or ()  # a program's own parser may lack the newer options
     start = partial(
-        handler.start, port=options.port, advertise=options.advertise, trust=trust, processor=processor
+        handler.start,
+        port=options.port,
+        advertise=options.advertise,
+        trust=trust,
+        processor=processor,
+        arguments=arguments,
     )
     has_variable = bool(os.environ.get("THRIFTY_PEER"))
     if getattr(options, "bootstrap", False):
@@ -94,10 +130,11 @@ def _join_later(node: Node, variable: PeerVariable) -> None:
 
 def options(description: str = "Runs a location node.") -> argparse.Namespace:
     """Parses the command line of a node for `serve`. `description` is shown by `--help`."""
-    return _parser(description).parse_args()
+    return option_parser(description).parse_args()
 
 
-def _parser(description: str) -> argparse.ArgumentParser:
+def option_parser(description: str = "Runs a location node.") -> argparse.ArgumentParser:
+    """Returns the parser behind `options`, to which a service can add options of its own."""
     parser = argparse.ArgumentParser(description=description, add_help=False)
     cluster = parser.add_mutually_exclusive_group()
     cluster.add_argument(
@@ -124,7 +161,7 @@ def _parser(description: str) -> argparse.ArgumentParser:
 
 
 def main() -> None:
-    parser = _parser("Runs a location node.")
+    parser = option_parser()
     parser.add_argument("--include-dir", action="store_true", help="print the path for `thrift -I` and exit")
     given = parser.parse_args()
     if given.include_dir:

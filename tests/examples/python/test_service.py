@@ -1,4 +1,4 @@
-"""Tests the guide's own service, and which cluster a Python node joins."""
+"""Tests the guide's own service, the hooks of a Python node, and which cluster it joins."""
 
 from __future__ import annotations
 
@@ -11,23 +11,46 @@ import subprocess
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from importlib import import_module
 from pathlib import Path
-from threading import Barrier
+from threading import Barrier, Event
 from typing import Any
 from unittest.mock import patch
 
 from nodes import GUIDE, IS_LONG, ROOT, SOON, Case, eventually
 
-from thrifty_p2p import Network, Node, Unavailable
+from thrifty_p2p import Network, Node, Ring, Unavailable
 from thrifty_p2p.address import name_of
 from thrifty_p2p.gen.diststore import Store
 from thrifty_p2p.gen.locator import Locator
+from thrifty_p2p.service import calling
 
 CLONE_NEWNET = 0x40000000
 SECTION = (ROOT / GUIDE).read_text().split("## Run your own service\n")[1].split("\n## ")[0]
+GENERATE, VISITS = re.findall(r"```sh\n(.*?)```", SECTION, re.DOTALL)
+PAGES = [f"/{number}" for number in range(300)]
+HANDOFF = """
+import time
+from thrifty_p2p.gen.locator import Locator
+from thrifty_p2p.service import Node, option_parser, serve
+
+class Handler(Node):
+    def __init__(self, name, code, limit):
+        super().__init__(name)
+        self.code, self.leave_timeout = code, limit
+
+    def on_leave(self):
+        exec(self.code)
+
+parser = option_parser()
+parser.add_argument("--run")
+parser.add_argument("--limit", type=float)
+given = parser.parse_args()
+serve(Handler, Locator.Processor, given, arguments={"code": given.run, "limit": given.limit})
+"""
 
 
 class ServiceTest(Case):
@@ -67,6 +90,18 @@ class ServiceTest(Case):
         command = ["sh", "-c", f'python() {{ "$0" "$@"; }}; {line}', sys.executable]
         done = subprocess.run(command, cwd=self.directory, capture_output=True, text=True, timeout=SOON)
         return (done.stdout + done.stderr).strip()
+
+    def write_service(self) -> str:
+        """Writes the guide's service, generates its stubs, and returns the path of its server."""
+        for name, text in re.findall(r"```\w+\n# (\S+)\n(.*?)```", SECTION, re.DOTALL):
+            (self.directory / name).write_text(text)
+        self.assertEqual(self.shell(GENERATE), "")
+        return str(self.directory / "server.py")
+
+    def stop(self, name: str) -> int:
+        """Presses Ctrl-C at a node, and returns its exit status."""
+        self.nodes[name].send_signal(signal.SIGINT)
+        return self.nodes[name].wait(SOON)
 
     def other_host(self) -> list[str]:
         """Connects a host with the address 198.51.100.2, and returns the words that run a command there."""
@@ -131,17 +166,13 @@ class ServiceTest(Case):
         self.assertEqual((own.known(), set(Network(other.name).members())), ({own.name}, {other.name}))
 
     def test_the_service_of_the_guide_forwards_calls_and_outlives_their_owner(self) -> None:
-        for name, text in re.findall(r"```\w+\n# (\S+)\n(.*?)```", SECTION, re.DOTALL):
-            (self.directory / name).write_text(text)
-        generate, visits = re.findall(r"```sh\n(.*?)```", SECTION, re.DOTALL)
-        self.assertEqual(self.shell(generate), "")
-        stranger, server = self.start(port=9905), str(self.directory / "server.py")
+        stranger, server = self.start(port=9905), self.write_service()
         self.assertIn("Initiating the network...", self.serve(server).read_text())
         self.assertIn("Joining the network...", self.serve(server).read_text())
         network = self.enterContext(Network("localhost"))
         eventually("both are members", lambda: network.ring().nodes == tuple(self.nodes))
         self.assertEqual(stranger.known(), {stranger.name})
-        self.assertEqual(self.shell(visits).splitlines(), re.findall("# (.*)", visits))
+        self.assertEqual(self.shell(VISITS).splitlines(), re.findall("# (.*)", VISITS))
 
         first, second = self.nodes
         page = network.share_of([f"/{number}" for number in range(100)], second)[0]
@@ -151,8 +182,39 @@ class ServiceTest(Case):
         self.kill(second)
         eventually("the owner is removed", lambda: len(network.members()) == 1)
         self.assertEqual(self.shell(visit), "1")
-        self.nodes[first].send_signal(signal.SIGINT)
-        self.assertEqual(self.nodes[first].wait(SOON), 0)
+        self.assertEqual(self.stop(first), 0)
+
+    def test_the_service_of_the_guide_keeps_every_count_while_nodes_join_and_leave(self) -> None:
+        server = [self.write_service(), "--owner-timeout", str(SOON)]
+        with patch("sys.path", [str(self.directory), *sys.path]):
+            client = import_module("visits.Visits").Client
+        first, second, third = (f"127.0.0.1:{port}" for port in (9900, 9901, 9902))
+        visits: Counter[str] = Counter()
+
+        def wrong_counts(node: str) -> int:
+            """Visits each page once."""
+            visits.update(PAGES)
+            with calling(node, client, timeout=SOON) as service:
+                return sum(service.visit(page) != visits[page] for page in PAGES)
+
+        def visit_during(change: Callable[[], object], node: str) -> None:
+            with ThreadPoolExecutor(1) as thread:
+                changed = thread.submit(change)
+                while not changed.done():
+                    wrong_counts(node)
+            changed.result()
+            eventually("every count is right", lambda: wrong_counts(node) == 0)
+
+        self.serve(*server)
+        self.assertEqual(wrong_counts(first), 0)
+        visit_during(lambda: (self.serve(*server), self.serve(*server)), first)
+        visit_during(lambda: self.assertEqual(self.stop(first), 0), second)
+
+        page = next(page for page in PAGES if Ring([second, third]).owner(page) == third)
+        with calling(third, client, timeout=SOON) as service:
+            for _ in range(2):  # as if the first confirmation had been lost
+                service.take({page: {"elsewhere": 5}})
+            self.assertEqual(service.visit(page), visits[page] + 6)
 
     def test_options_come_before_the_variable_and_the_variable_before_a_local_node(self) -> None:
         local, variable, option = (self.start(bootstrap=True).name for _ in range(3))
@@ -276,3 +338,73 @@ class ServiceTest(Case):
             joiner = self.start(founder.name, handler=Counting)
             eventually("both were invited", lambda: min(invited[founder.name], invited[joiner.name]) > 1)
         self.assertEqual((old.known(), founder.known()), ({old.name}, {founder.name, joiner.name}))
+
+    def test_hooks_run_in_order_and_outlive_an_exception_while_the_node_serves(self) -> None:
+        calls: list[str] = []
+        may_return = Event()
+
+        class Hooked(Node):
+            def on_added(self, member: str) -> None:
+                calls.append(f"added {member}")
+                may_return.wait(SOON)
+                raise KeyError("a mistake")
+
+            def on_removed(self, member: str) -> None:
+                calls.append(f"removed {member}")
+                self.close()
+
+            def on_leave(self) -> None:
+                with calling(self.name, timeout=SOON) as node:
+                    calls.append(f"left {node.get_all()}")
+
+        node = self.start(bootstrap=True, handler=Hooked)
+        with self.start(node.name) as other:
+            node.wait_for(2, SOON)
+        eventually("the node goes on during a hook", lambda: calls and node.known() == {node.name})
+        self.assertEqual(calls, [f"added {other.name}"])
+        with self.assertLogs("thrifty_p2p", "ERROR") as logged:
+            may_return.set()
+            self.assertTrue(node.leaving.wait(SOON))
+        node.close()
+        self.assertEqual(calls, [f"added {other.name}", f"removed {other.name}", "left []"])
+        self.assertIn("KeyError: 'a mistake'", logged.output[0])
+
+    def test_a_leaving_node_follows_the_ring_and_does_not_return_to_it(self) -> None:
+        class Waiting(Node):
+            def on_leave(self) -> None:
+                eventually("the dead member is removed", lambda: self.known() == {staying.name})
+
+        with patch("thrifty_p2p._node.PROBE_PAUSE", 0.05):
+            staying = self.start(bootstrap=True)
+            leaving = self.start(staying.name, handler=Waiting)
+            self.serve("-m", "thrifty_p2p")
+            leaving.wait_for(3, SOON)
+            leaving.die()
+            eventually("it has left", lambda: leaving.name not in staying.known())
+            self.kill("127.0.0.1:9902")
+            leaving.close()
+        self.assertNotIn(leaving.name, staying.known())
+
+    def test_a_program_whose_handoff_fails_hangs_or_is_interrupted_exits_with_a_failure(self) -> None:
+        def start(handoff: str, timeout: float) -> tuple[str, Path]:
+            log = self.serve("-c", HANDOFF, "--bootstrap", "--run", handoff, "--limit", str(timeout))
+            return [*self.nodes][-1], log
+
+        for handoff, timeout, reason in [
+            ("1 / 0", SOON, "the handoff failed: ZeroDivisionError"),
+            ("time.sleep(600)", 0.1, "the handoff did not finish within 0.1 seconds"),
+        ]:
+            name, log = start(handoff, timeout)
+            self.assertEqual(self.stop(name), 1)
+            self.assertIn(reason, log.read_text())
+            self.assertNotIn("done.", log.read_text())
+
+        name, log = start("time.sleep(600)", 600)
+
+        def gives_up() -> bool:
+            self.nodes[name].send_signal(signal.SIGINT)
+            return "exiting immediately" in log.read_text()
+
+        eventually("a second Ctrl-C ends the node", gives_up)
+        # A further signal can arrive while Python exits. A shell reports both as 130.
+        self.assertIn(self.nodes[name].wait(SOON), [130, -signal.SIGINT])
