@@ -60,6 +60,17 @@ impl Status {
 }
 
 impl Member {
+    /// Returns the record of a legacy node that is alive.
+    pub(crate) fn legacy(location: Location, incarnation: i64) -> Member {
+        Member {
+            location,
+            incarnation,
+            status: Status::Alive,
+            generation: 0,
+            tags: Tags::default(),
+        }
+    }
+
     /// Returns true if this is the record of a legacy node. Because the record itself shows this, every
     /// member knows it before adding the node to its ring.
     pub fn is_legacy(&self) -> bool {

@@ -15,6 +15,7 @@ use crate::status::network::Agreement;
 use crate::status::network::NetworkStatus;
 use crate::sys::unix_time;
 use clap::Parser;
+use log::error;
 
 type Client = LocatorSyncClient<Input, Output>;
 
@@ -28,7 +29,7 @@ const EXAMPLES: &[&str] = &["locationstatus -h localhost:9901"];
 
 /// Show the members of a cluster, and whether they agree on the membership
 ///
-/// The command works with location nodes and store nodes. For each member, the table shows its state, its
+/// The command works with every kind of node. For each member, the table shows its state, its
 /// incarnation number, the age of that incarnation, its share of the ring and its tags. The DIGEST column
 /// shows whether the member has the same member list as most others. The last line is a summary.
 ///
@@ -105,7 +106,7 @@ pub fn main() -> ExitCode {
             cli::end_with_reader()?;
             let mut follower = Follower::new(dialer, nodes).with_last(options.last);
             loop {
-                let seen = follower.next_seen()?;
+                let seen = follower.next_seen().inspect_err(explain_missing_events)?;
                 let line = |seen: &Seen| match options.json {
                     true => format!("{}\n", seen.json()),
                     false => seen.text() + "\n",
@@ -140,6 +141,12 @@ pub fn main() -> ExitCode {
         )?;
         Ok(ExitCode::from(u8::from(!status.is_agreed())))
     })
+}
+
+fn explain_missing_events(failure: &Error) {
+    if failure.is_unknown_method() {
+        error!("a Python node or a legacy node keeps no events: use --watch instead of --follow");
+    }
 }
 
 /// Asks a node to leave, and waits until its process has exited.

@@ -1,6 +1,7 @@
 //! `NetworkStatus`: the membership of a cluster as its members see it, and whether they agree.
 //!
 //! Members agree when their membership digests are equal. A digest is a hash of the records of all live members.
+//! Legacy nodes and Python nodes have no digest, so their rings are compared instead.
 
 mod output;
 mod query;
@@ -17,7 +18,7 @@ pub(crate) use output::member_json;
 /// The combined membership views of all members of a cluster.
 #[derive(Debug, Clone)]
 pub struct NetworkStatus {
-    /// The name of the cluster.
+    /// The name of the cluster. It is only the service type if all members are legacy nodes or Python nodes.
     pub network: Arc<str>,
     /// The most common membership digest among the members that replied.
     pub digest: Option<u64>,
@@ -85,6 +86,10 @@ impl NetworkStatus {
         let live: BTreeSet<Location> = live(known).cloned().collect();
         let ring: HashRing<Location> = live.iter().cloned().collect();
         let shares: BTreeMap<&Location, f64> = ring.shares().into_iter().collect();
+        let expected_ring = match digest {
+            Some(_) => Some(&live),
+            None => most_common_ring(replies),
+        };
         let agreement = |location: &Location| match replies.get(location) {
             _ if !live.contains(location) => Agreement::Gone,
             Some(Reply::State(gossip)) if gossip.joins.is_some() => Agreement::Joining,
@@ -92,7 +97,9 @@ impl NetworkStatus {
                 let is_same = gossip.network == network && gossip.sender == *location;
                 agrees(is_same && Some(gossip.digest) == digest)
             }
-            Some(Reply::Ring(nodes)) => agrees(*nodes == live),
+            Some(Reply::Ring(nodes)) => {
+                agrees(Some(nodes) == expected_ring && nodes.contains(location))
+            }
             Some(Reply::None) | None => Agreement::NoAnswer,
         };
         let status = |member: &Member| MemberStatus {
@@ -138,6 +145,18 @@ fn most_common_digest(
     let newest = known.digest();
     let rank = |digest: &u64| (count(*digest), *digest == newest, *digest);
     digests.iter().copied().max_by_key(rank)
+}
+
+/// Returns the ring that most legacy nodes report. In a tie, prefers the larger ring.
+fn most_common_ring(replies: &BTreeMap<Location, Reply>) -> Option<&BTreeSet<Location>> {
+    let mut counts: BTreeMap<&BTreeSet<Location>, usize> = BTreeMap::new();
+    for reply in replies.values() {
+        if let Reply::Ring(ring) = reply {
+            *counts.entry(ring).or_default() += 1;
+        }
+    }
+    let rings = counts.keys().copied();
+    rings.max_by_key(|ring| (counts[ring], ring.len()))
 }
 
 #[cfg(test)]

@@ -95,6 +95,25 @@ fn two_nodes_that_join_at_once_beside_a_legacy_node_get_one_digest() {
 }
 
 #[test]
+fn locationstatus_compares_the_rings_of_a_cluster_that_has_only_legacy_nodes() {
+    let x = LegacyNode::start(None);
+    let y = LegacyNode::start(Some(&x.location));
+    wait_for_rings(&[], &[&x, &y]);
+    let z = LegacyNode::start(Some(&x.location));
+    wait_for_rings(&[], &[&x, &y, &z]);
+    let status = || {
+        let output = run("locationstatus", &["-h", x.location.name()]);
+        let table = String::from_utf8(output.stdout).unwrap();
+        let last = table.lines().last().unwrap_or("nothing").to_owned();
+        (output.status.code(), last)
+    };
+    assert_eq!(status(), (Some(0), "3 members, all agree".to_owned()));
+    x.hide(Some(z.location.clone()));
+    let disagree = format!("3 members, 1 disagree: {}", x.location);
+    assert_eq!(status(), (Some(1), disagree));
+}
+
+#[test]
 fn locationstatus_names_a_legacy_node_whose_members_differ() {
     let a = start_bootstrap();
     let x = LegacyNode::start(Some(&a.location));

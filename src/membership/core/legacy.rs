@@ -26,7 +26,6 @@ use crate::membership::action::{Call, Failure, Purpose, Request};
 use crate::membership::config;
 use crate::membership::event::EventKind;
 use crate::membership::member::{Member, Status};
-use crate::membership::tags::Tags;
 
 /// When a known legacy node joins again or stops listing this node, it may have restarted. If its
 /// record is younger than this many milliseconds, it is assumed to have only just joined instead.
@@ -147,13 +146,8 @@ impl Membership {
         if !self.ring.contains(peer) {
             self.push_event(peer, EventKind::LegacyPeer);
         }
-        self.apply(Member {
-            location: peer.clone(),
-            incarnation: self.now.unix_millis.max(last + 1),
-            status: Status::Alive,
-            generation: 0,
-            tags: Tags::default(),
-        });
+        let incarnation = self.now.unix_millis.max(last + 1);
+        self.apply(Member::legacy(peer.clone(), incarnation));
     }
 
     /// Sends an `add` for each member that a legacy node does not list. A suspected member is left out, because a

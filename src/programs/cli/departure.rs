@@ -22,6 +22,11 @@ pub(crate) fn wait_for_exit(dialer: &Dialer, node: &Location) -> Result<(), Erro
         let members = dialer.call(LocatorSyncClient::new, node, |node| node.members());
         let gossip = match members {
             Err(e) if has_closed_its_port(&e) => return Ok(()),
+            // A legacy node cannot show that it is leaving, but it obeys every caller.
+            Err(e) if e.is_unknown_method() => {
+                thread::sleep(PAUSE);
+                continue;
+            }
             members => members?,
         };
         let own = gossip.members.into_iter().flatten();

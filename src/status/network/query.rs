@@ -2,21 +2,23 @@
 //!
 //! The query starts at one peer, continues with every live member that the peer knows, and then asks any further
 //! members that those replies mention. The replies are merged in the same way as gossip, so the newest record of
-//! each member wins.
+//! each member wins. If the peer and all nodes on its ring are legacy nodes, there are no records, and every node on a
+//! member's ring counts as a live member.
 //!
 //! Members can disagree briefly, because they are not asked at the same instant and a change takes a moment to
 //! spread. If they disagree, the query is therefore repeated for as long as a change needs to spread through a
 //! large cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Agreement, NetworkStatus, Reply, live};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
-use crate::locator::TLocatorSyncClient;
-use crate::membership::{Gossip, MemberTable};
+use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::membership::{Gossip, Member, MemberTable};
 use crate::rpc::dialer::Dialer;
 use crate::status::calls::{PARALLEL, call};
 use crate::sys::thread;
@@ -39,7 +41,7 @@ impl NetworkStatus {
     /// Blocks for several seconds if members disagree or do not reply.
     ///
     /// # Errors
-    /// Fails if the peer cannot be called, or if the peer and all nodes on its ring are legacy nodes.
+    /// Fails if the peer cannot be called.
     pub fn ask(dialer: &Dialer, peer: &Location) -> Result<NetworkStatus, Error> {
         let mut status = NetworkStatus::ask_once(dialer, peer)?;
         for _ in 1..ATTEMPTS {
@@ -61,10 +63,23 @@ impl NetworkStatus {
     /// # Errors
     /// As for [`ask`](NetworkStatus::ask).
     pub fn ask_once(dialer: &Dialer, peer: &Location) -> Result<NetworkStatus, Error> {
-        let first = first_state(dialer, peer)?;
-        let network = first.network.clone();
+        let (network, first) = first_reply(dialer, peer)?;
+        let has_records = matches!(first, Reply::State(_));
         let mut known = MemberTable::default();
         let mut replies = BTreeMap::new();
+        let merge = |known: &mut MemberTable, reply: &Reply| {
+            let members = match reply {
+                Reply::State(gossip) if gossip.network == network => gossip.members.clone(),
+                Reply::Ring(ring) if !has_records => {
+                    let record = |node: &Location| Member::legacy(node.clone(), 0);
+                    ring.iter().map(record).collect()
+                }
+                _ => Vec::new(),
+            };
+            for member in members {
+                known.merge(member);
+            }
+        };
         merge(&mut known, &first);
         for _ in 0..ROUNDS {
             let is_new = |location: &&Location| !replies.contains_key(*location);
@@ -76,11 +91,7 @@ impl NetworkStatus {
                 (location.clone(), reply_of(dialer, location))
             });
             for (_, reply) in &new {
-                if let Reply::State(gossip) = reply
-                    && gossip.network == network
-                {
-                    merge(&mut known, gossip);
-                }
+                merge(&mut known, reply);
             }
             replies.extend(new);
         }
@@ -88,16 +99,24 @@ impl NetworkStatus {
     }
 }
 
-/// Returns the peer's membership state. If the peer is a legacy node, asks the other nodes on its ring instead.
-fn first_state(dialer: &Dialer, peer: &Location) -> Result<Gossip, Error> {
+/// Returns the name of the cluster and the peer's membership state. If the peer is a legacy node, returns the state
+/// of another node on its ring, or else the ring itself.
+fn first_reply(dialer: &Dialer, peer: &Location) -> Result<(Arc<str>, Reply), Error> {
+    let named = |gossip: Gossip| (gossip.network.clone(), Reply::State(gossip));
     match state_of(dialer, peer) {
-        Err(e) if e.is_unknown_method() => {
-            let ring = ring_of(dialer, peer)?;
-            let mut states = ring.iter().map(|location| state_of(dialer, location));
-            states.find_map(Result::ok).ok_or(e)
-        }
-        state => state,
+        Err(e) if e.is_unknown_method() => (),
+        state => return state.map(named),
     }
+    let mut ring = ring_of(dialer, peer)?;
+    if let Some(gossip) = ring.iter().find_map(|node| state_of(dialer, node).ok()) {
+        return Ok(named(gossip));
+    }
+    // A node that is starting or leaving may list nobody, and an empty cluster would count as agreed.
+    if ring.is_empty() {
+        ring.insert(peer.clone());
+    }
+    let service_type = call(dialer, peer, |peer| peer.service_type())?;
+    Ok((service_type.into(), Reply::Ring(ring)))
 }
 
 fn reply_of(dialer: &Dialer, location: &Location) -> Reply {
@@ -122,10 +141,4 @@ fn ring_of(dialer: &Dialer, location: &Location) -> Result<BTreeSet<Location>, E
         let all = peer.get_all()?;
         Ok(all.iter().filter_map(|node| node.try_into().ok()).collect())
     })
-}
-
-fn merge(known: &mut MemberTable, gossip: &Gossip) {
-    for member in &gossip.members {
-        known.merge(member.clone());
-    }
 }

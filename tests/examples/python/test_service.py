@@ -339,6 +339,15 @@ class ServiceTest(Case):
             eventually("both were invited", lambda: min(invited[founder.name], invited[joiner.name]) > 1)
         self.assertEqual((old.known(), founder.known()), ({old.name}, {founder.name, joiner.name}))
 
+    def test_locationstatus_shows_a_ring_of_python_nodes_and_makes_one_leave(self) -> None:
+        first, second = self.start(bootstrap=True), self.start()
+        first.wait_for(2, SOON)
+        status = f"{os.environ['PROGRAMS']}/locationstatus"
+        self.assertRegex(self.shell(status), "network locator.Locator\n2 members, all agree$")
+        self.assertIn("use --watch", self.shell(f"{status} --follow"))
+        self.assertEqual(self.shell(f"{status} --leave {second.name} && echo gone"), "gone")
+        self.assertRaises(ConnectionRefusedError, calling(second.name).__enter__)
+
     def test_hooks_run_in_order_and_outlive_an_exception_while_the_node_serves(self) -> None:
         calls: list[str] = []
         may_return = Event()
