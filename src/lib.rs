@@ -169,7 +169,7 @@ pub mod locator;
 // What most programs need. The documentation lists these names before the modules.
 #[doc(no_inline)]
 pub use {
-    cli::run_service,
+    cli::{run_service, run_service_with},
     client::{Conditional, Lock, RingClient},
     endpoint::Endpoint,
     error::Error,

@@ -36,8 +36,9 @@
 //! holds none of its locks while they run.
 //!
 //! The library itself calls [`joined`](LocatorHandler::joined),
-//! [`ring_changed`](LocatorHandler::ring_changed) and [`cleanup`](LocatorHandler::cleanup). The
-//! documentation of each method says which thread calls it and whether it may block.
+//! [`ring_changed`](LocatorHandler::ring_changed), [`cleanup`](LocatorHandler::cleanup) and
+//! [`hand_over`](LocatorHandler::hand_over). The documentation of each method says which thread calls it
+//! and whether it may block.
 //!
 //! # Errors
 //!
@@ -228,16 +229,28 @@ pub trait LocatorHandler: BaseHandler {
     ///
     /// A background thread of the node calls this method, one call at a time and without holding a
     /// lock. It may block and may call other nodes. Changes that happen in the meantime are passed to
-    /// the next call.
+    /// the next call. If it panics, the node logs an error and still reports later changes.
     fn ring_changed(&self, _changes: &[Event]) {}
 
-    /// Called when the service is about to stop. Use it to hand over data that must not be lost.
+    /// Called when the service is about to stop, before [`hand_over`](LocatorHandler::hand_over).
     ///
     /// Called once, on the thread of [`serve()`], while the server is still handling calls. It may
     /// block. The default implementation leaves the cluster. If you override it, call [`Node::leave`]
     /// at the point where the node should be removed from the ring.
     fn cleanup(&self) {
         self.node().leave();
+    }
+
+    /// Called when the node has left the ring. Use it to send data that must not be lost to its new owners.
+    ///
+    /// Called once, on the thread of [`serve()`], and never during a call of `ring_changed`. The server is
+    /// still handling calls, and the ring still follows the other members. The node waits without a time
+    /// limit, so a method that retries needs a deadline.
+    ///
+    /// # Errors
+    /// The data could not be handed over. [`serve()`] returns the error.
+    fn hand_over(&self) -> Result<(), Error> {
+        Ok(())
     }
 
     /// Called when the service has stopped. No call is in progress, and no more calls will arrive.

@@ -240,7 +240,9 @@ fn run_command<O: FromArgMatches, T: Termination>(
 }
 
 #[derive(Args)]
-struct ServiceOptions {
+struct ServiceOptions<O: Args> {
+    #[command(flatten)]
+    own: O,
     #[command(flatten)]
     users: UserOptions,
     #[command(flatten)]
@@ -264,17 +266,35 @@ where
     H: LocatorHandler + Clone + 'static,
     P: TProcessor + Send + Sync + 'static,
 {
+    run_service_with(about, service_type, |node, ()| handler(node), processor)
+}
+
+/// Works like [`run_service`], for a service that has options of its own. `O` derives `clap::Args`. Its options
+/// are parsed together with the node's, and are passed to `handler`.
+pub fn run_service_with<O, H, P>(
+    about: &'static str,
+    service_type: &str,
+    handler: impl FnOnce(Node, O) -> H,
+    processor: impl FnOnce(H) -> P,
+) -> ExitCode
+where
+    O: Args,
+    H: LocatorHandler + Clone + 'static,
+    P: TProcessor + Send + Sync + 'static,
+{
     let program = std::env::args().next().unwrap_or_default();
     let name = Path::new(&program).file_name().unwrap_or_default();
-    let command = ServiceOptions::augment_args(Command::new(name.to_string_lossy().into_owned()));
+    let command = Command::new(name.to_string_lossy().into_owned());
+    // clap takes a doc comment on `O` for the description of the command.
+    let command = ServiceOptions::<O>::augment_args(command).long_about(None);
     let command = command.about(about).version(env!("CARGO_PKG_VERSION"));
     let example = format!("{} --host localhost:9900 --port 9901", name.display());
     let command = command
         .disable_help_flag(true)
         .after_help(after_help(&[&example], NODE_STATUSES));
-    run_command(command, false, |ServiceOptions { options, users }| {
+    run_command(command, false, |given: ServiceOptions<O>| {
         end_while_starting();
-        let users = users.load()?;
+        let (options, users) = (given.options, given.users.load()?);
         let mut bind = options.bind_options(PORTS)?;
         options.wait_for_route(&mut bind)?;
         let node = Node::bind(&bind, service_type)?;
@@ -284,7 +304,7 @@ where
         let at_risk = || "the other nodes will have to detect that this node is down".into();
         end_node_on_signals(&node, at_risk);
         let peers = options.peers(&node);
-        serve(handler(node), processor, &peers)
+        serve(handler(node, given.own), processor, &peers)
     })
 }
 

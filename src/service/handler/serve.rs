@@ -4,8 +4,11 @@
 //! wording.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
 
-use log::{info, warn};
+use log::{error, info, warn};
 use thrift::server::TProcessor;
 
 use super::{BaseHandler, LocatorHandler, service_chain};
@@ -18,7 +21,10 @@ use crate::node::endpoint::Endpoint;
 use crate::rpc::dispatch::{Methods, Rules};
 use crate::rpc::server::ServerHandle;
 use crate::service::http::HttpService;
-use crate::sys::{shares, thread};
+use crate::sys::{Mutex, shares, thread};
+
+/// How long a node that has left waits for its own ring to show that. It normally does so at once.
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The methods with which members keep track of each other.
 const MEMBER_METHODS: &[&str] = &[
@@ -60,7 +66,8 @@ const LOCATOR_RIGHTS: &[(Right<'static>, &str)] = &[
 ///
 /// # Errors
 /// Fails if none of the peers can be reached in time, if a peer belongs to a different cluster, or if a
-/// thread cannot be started. Returns [`Error::Bind`] if the endpoint is already being served.
+/// thread cannot be started. Returns [`Error::Bind`] if the endpoint is already being served, and the error
+/// of [`hand_over`](LocatorHandler::hand_over) if that fails.
 pub fn serve<H, P>(
     handler: H,
     processor: impl FnOnce(H) -> P,
@@ -72,18 +79,23 @@ where
 {
     let node = handler.node();
     node.prepare_to_join(peers);
-    let watcher = handler.clone();
+    // Held during `ring_changed` and `hand_over`. Otherwise the handoff could miss data that is on its way.
+    let hooks = Arc::new(Mutex::new(()));
+    let (watcher, watcher_hooks) = (handler.clone(), hooks.clone());
     let http = start_http(&handler)?;
     let served = while_serving(&handler, processor, Some(node), || {
         let may_join = |peer: &Location| handler.may_join(peer);
-        let on_change = move |changes: &[Event]| watcher.ring_changed(changes);
+        let on_change = move |changes: &[Event]| {
+            let _turn = watcher_hooks.lock();
+            report_changes(&watcher, changes);
+        };
         let joined = node.join_network(&handler.service_type(), peers, may_join, on_change);
         let done = match joined {
             Ok(bootstrapped) => {
                 handler.joined(bootstrapped);
                 info!("Starting the server at {}...", node.location());
                 node.endpoint().shutdown().wait();
-                node.failure().map(|()| handler.cleanup())
+                node.failure().and_then(|()| leave(&handler, &hooks))
             }
             Err(_) if node.endpoint().shutdown().is_requested() => {
                 info!("this node was stopped before it had joined a cluster");
@@ -102,6 +114,24 @@ where
     served??;
     info!("done.");
     Ok(())
+}
+
+/// Calls `ring_changed`. A panic must not end the event thread, which also writes the membership log.
+fn report_changes<H: LocatorHandler>(handler: &H, changes: &[Event]) {
+    if catch_unwind(AssertUnwindSafe(|| handler.ring_changed(changes))).is_err() {
+        error!(
+            "the service has panicked in ring_changed, so it may have missed a change of the ring"
+        );
+    }
+}
+
+/// Leaves the cluster, and then lets the handler hand over its data.
+fn leave<H: LocatorHandler>(handler: &H, hooks: &Mutex<()>) -> Result<(), Error> {
+    handler.cleanup();
+    handler.node().wait_until_published(PUBLISH_TIMEOUT);
+    let _turn = hooks.lock();
+    let handed_over = handler.hand_over();
+    handed_over.inspect_err(|_| error!("the service could not hand over its data"))
 }
 
 /// Starts the handler's HTTP server on a new thread, if an HTTP address is configured.
