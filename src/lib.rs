@@ -61,7 +61,8 @@
 //!
 //! Let your Thrift interface extend `locator.Locator`, and give its handler a [`Node`], which knows the ring and calls
 //! the other nodes. [`run_service`] adds the options, the log and the signal handling of `location`. The directory
-//! `examples/service` has a whole crate, which forwards each call to the owner of its key.
+//! `examples/service` has a whole crate, which forwards each call to the owner of its key, and moves its state when a
+//! node joins or leaves.
 //!
 //! ```no_run
 //! use thrifty_p2p::{BaseHandler, Endpoint, LocatorHandler, Node, run_service, service_chain};

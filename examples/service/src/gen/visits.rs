@@ -29,6 +29,58 @@ use thrift::server::TProcessor;
 use crate::locator;
 
 //
+// NotOwner
+//
+
+/// The node does not own a page, and has changed nothing. The caller tries again when the rings agree.
+#[derive(Clone, Debug, Default, Eq, Hash, Ord, PartialEq, PartialOrd)]
+pub struct NotOwner {
+}
+
+impl NotOwner {
+  pub fn new() -> NotOwner {
+    NotOwner {}
+  }
+}
+
+impl TSerializable for NotOwner {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<NotOwner> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = NotOwner {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("NotOwner");
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+impl Error for NotOwner {}
+
+impl From<NotOwner> for thrift::Error {
+  fn from(e: NotOwner) -> Self {
+    thrift::Error::User(Box::new(e))
+  }
+}
+
+impl Display for NotOwner {
+  fn fmt(&self, f: &mut Formatter) -> fmt::Result {
+    write!(f, "remote service threw NotOwner")
+  }
+}
+
+//
 // Visits service client
 //
 
@@ -37,6 +89,8 @@ pub trait TVisitsSyncClient : locator::TLocatorSyncClient {
   fn visit(&mut self, page: String) -> thrift::Result<i64>;
   /// Counts a visit on this node, without forwarding it. Nodes call this on the owner of the page.
   fn count(&mut self, page: String) -> thrift::Result<i64>;
+  /// Takes over the tallies of these pages from their previous owner. A repeated call does no harm.
+  fn take(&mut self, pages: BTreeMap<String, BTreeMap<String, i64>>) -> thrift::Result<()>;
 }
 
 pub trait TVisitsSyncClientMarker {}
@@ -119,6 +173,33 @@ impl <C: TThriftClient + TVisitsSyncClientMarker + locator::TLocatorSyncClientMa
       result.ok_or()
     }
   }
+  fn take(&mut self, pages: BTreeMap<String, BTreeMap<String, i64>>) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("take", TMessageType::Call, self.sequence_number());
+        let call_args = VisitsTakeArgs { pages };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("take", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = VisitsTakeResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -130,6 +211,8 @@ pub trait VisitsSyncHandler : locator::LocatorSyncHandler {
   fn handle_visit(&self, page: String) -> thrift::Result<i64>;
   /// Counts a visit on this node, without forwarding it. Nodes call this on the owner of the page.
   fn handle_count(&self, page: String) -> thrift::Result<i64>;
+  /// Takes over the tallies of these pages from their previous owner. A repeated call does no harm.
+  fn handle_take(&self, pages: BTreeMap<String, BTreeMap<String, i64>>) -> thrift::Result<()>;
 }
 
 pub struct VisitsSyncProcessor<H: VisitsSyncHandler> {
@@ -147,6 +230,9 @@ impl <H: VisitsSyncHandler> VisitsSyncProcessor<H> {
   }
   fn process_count(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TVisitsProcessFunctions::process_count(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_take(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TVisitsProcessFunctions::process_take(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -262,13 +348,36 @@ impl TVisitsProcessFunctions {
       Ok(handler_return) => {
         let message_ident = TMessageIdentifier::new("count", TMessageType::Reply, incoming_sequence_number);
         o_prot.write_message_begin(&message_ident)?;
-        let ret = VisitsCountResult { result_value: Some(handler_return) };
+        let ret = VisitsCountResult { result_value: Some(handler_return), refusal: None };
         ret.write_to_out_protocol(o_prot)?;
         o_prot.write_message_end()?;
         o_prot.flush()
       },
       Err(e) => {
         match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<NotOwner>().is_some() {
+              let err = usr_err.downcast::<NotOwner>().expect("downcast already checked");
+              let ret_err = VisitsCountResult{ result_value: None, refusal: Some(*err) };
+              let message_ident = TMessageIdentifier::new("count", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("count", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
           thrift::Error::Application(app_err) => {
             let message_ident = TMessageIdentifier::new("count", TMessageType::Exception, incoming_sequence_number);
             o_prot.write_message_begin(&message_ident)?;
@@ -293,6 +402,66 @@ impl TVisitsProcessFunctions {
       },
     }
   }
+  pub fn process_take<H: VisitsSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = VisitsTakeArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_take(args.pages) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("take", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = VisitsTakeResult { refusal: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<NotOwner>().is_some() {
+              let err = usr_err.downcast::<NotOwner>().expect("downcast already checked");
+              let ret_err = VisitsTakeResult{ refusal: Some(*err) };
+              let message_ident = TMessageIdentifier::new("take", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("take", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("take", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("take", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: VisitsSyncHandler> TProcessor for VisitsSyncProcessor<H> {
@@ -304,6 +473,9 @@ impl <H: VisitsSyncHandler> TProcessor for VisitsSyncProcessor<H> {
       },
       "count" => {
         self.process_count(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "take" => {
+        self.process_take(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -552,11 +724,14 @@ impl VisitsCountArgs {
 #[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
 struct VisitsCountResult {
   result_value: Option<i64>,
+  refusal: Option<NotOwner>,
 }
 
 impl VisitsCountResult {
   fn ok_or(self) -> thrift::Result<i64> {
-    if self.result_value.is_some() {
+    if self.refusal.is_some() {
+      Err(thrift::Error::User(Box::new(self.refusal.unwrap())))
+    } else if self.result_value.is_some() {
       Ok(self.result_value.unwrap())
     } else {
       Err(
@@ -572,6 +747,7 @@ impl VisitsCountResult {
   fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<VisitsCountResult> {
     i_prot.read_struct_begin()?;
     let mut f_0: Option<i64> = None;
+    let mut f_1: Option<NotOwner> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -583,6 +759,10 @@ impl VisitsCountResult {
           let val = i_prot.read_i64()?;
           f_0 = Some(val);
         },
+        1 => {
+          let val = NotOwner::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -592,6 +772,7 @@ impl VisitsCountResult {
     i_prot.read_struct_end()?;
     let ret = VisitsCountResult {
       result_value: f_0,
+      refusal: f_1,
     };
     Ok(ret)
   }
@@ -601,6 +782,139 @@ impl VisitsCountResult {
     if let Some(fld_var) = self.result_value {
       o_prot.write_field_begin(&TFieldIdentifier::new("result_value", TType::I64, 0))?;
       o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refusal {
+      o_prot.write_field_begin(&TFieldIdentifier::new("refusal", TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// VisitsTakeArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct VisitsTakeArgs {
+  pages: BTreeMap<String, BTreeMap<String, i64>>,
+}
+
+impl VisitsTakeArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<VisitsTakeArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<BTreeMap<String, BTreeMap<String, i64>>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let map_ident = i_prot.read_map_begin()?;
+          let mut val: BTreeMap<String, BTreeMap<String, i64>> = BTreeMap::new();
+          for _ in 0..map_ident.size {
+            let map_key_0 = i_prot.read_string()?;
+            let map_ident = i_prot.read_map_begin()?;
+            let mut map_val_1: BTreeMap<String, i64> = BTreeMap::new();
+            for _ in 0..map_ident.size {
+              let map_key_2 = i_prot.read_string()?;
+              let map_val_3 = i_prot.read_i64()?;
+              map_val_1.insert(map_key_2, map_val_3);
+            }
+            i_prot.read_map_end()?;
+            val.insert(map_key_0, map_val_1);
+          }
+          i_prot.read_map_end()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("VisitsTakeArgs.pages", &f_1)?;
+    let ret = VisitsTakeArgs {
+      pages: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("take_args");
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new("pages", TType::Map, 1))?;
+    o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::Map, self.pages.len() as i32))?;
+    for (k, v) in &self.pages {
+      o_prot.write_string(k)?;
+      o_prot.write_map_begin(&TMapIdentifier::new(TType::String, TType::I64, v.len() as i32))?;
+      for (k, v) in v {
+        o_prot.write_string(k)?;
+        o_prot.write_i64(*v)?;
+      }
+      o_prot.write_map_end()?;
+    }
+    o_prot.write_map_end()?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// VisitsTakeResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct VisitsTakeResult {
+  refusal: Option<NotOwner>,
+}
+
+impl VisitsTakeResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    if self.refusal.is_some() {
+      Err(thrift::Error::User(Box::new(self.refusal.unwrap())))
+    } else {
+      Ok(())
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<VisitsTakeResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<NotOwner> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = NotOwner::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = VisitsTakeResult {
+      refusal: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new("VisitsTakeResult");
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.refusal {
+      o_prot.write_field_begin(&TFieldIdentifier::new("refusal", TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
