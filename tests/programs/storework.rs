@@ -96,15 +96,69 @@ fn a_file_that_changes_before_or_through_its_task_runs_once() {
 }
 
 #[test]
+fn a_file_that_keeps_growing_gets_its_turn() {
+    let lines = "(while [ ! -e ran ]; do echo >>log; done) & await log
+        storework --timeout 20 job --shell 'test -e {}; touch ran' ::: log || { touch ran; exit 1; }; wait";
+    Shell::new().script(0, lines);
+}
+
+#[test]
+fn a_file_that_its_task_is_replacing_is_left_alone_by_a_worker_that_shares_it() {
+    let shell = with_task("sed -i s/a/aa/ $1; echo >edited; until [ -e go ]; do sleep 0.01; done");
+    let lines = "echo a >f; storework job -- sh task ::: f & await edited; storework job -- sh task ::: f &
+        poll sh -c '[ $(storeget storework/job/task/f | grep -o worker | wc -l) = 2 ]'; touch go; wait; cat f";
+    assert_eq!(shell.script(0, lines).0, "aa\n");
+}
+
+#[test]
+fn large_files_are_told_apart_although_the_command_removes_them() {
+    let lines = "mkdir 1 2 3; seq 99999 | tee 1/f 2/f | sed s/^10000$/10001/ >3/f; touch -d 2001-01-01 2/f
+        touch -d 2002-01-01 3/f; for machine in 1 2 3; do (cd $machine; storework job -- rm ::: f); done; ls */f";
+    assert_eq!(Shell::new().run(0, lines).0, "2/f\n");
+}
+
+#[test]
+fn a_group_whose_member_has_run_again_is_reported_as_outdated() {
+    let work = "storework --output -n 2 job -- cat ::: a b";
+    Shell::new().says(
+        4,
+        &format!("touch a b; {work}; echo >b; {work}"),
+        "the result of a includes an outdated one",
+    );
+}
+
+#[test]
+fn a_job_is_unfinished_if_a_list_was_cut_short() {
+    let shell = Shell::new();
+    let lines = "mkfifo list; exec 3<>list; storework job -- true <list & echo a >&3
+        poll sh -c 'storework --status job | grep -q \"1 of 1\"'; kill $!; wait $! || storework --wait --ttl 1s job";
+    assert!(
+        shell
+            .script(6, lines)
+            .1
+            .contains("has not listed all its names")
+    );
+    shell.run(0, "storework --wait job -- true ::: a b");
+}
+
+#[test]
+fn a_worker_notices_that_the_store_has_lost_results_that_it_should_collect() {
+    let line =
+        "storework -j 1 --output job --shell '[ {} = a ] || storedel storework/job/task/a' ::: a b";
+    Shell::new().says(4, line, "the store has lost results");
+}
+
+#[test]
 fn copies_are_one_task_and_different_files_are_two() {
     // The large files differ in one byte, which no sample covers.
     let lines = "mkdir 1 2; cd 1; echo a >small-copy; echo a >small; seq 99999 >large-copy; seq 99999 >large
         cd ../2; cp ../1/* .; echo b >small; sed -i s/^10000$/10001/ large; touch -d 2001-01-01 *; cd ..
         for machine in 1 2 1 2; do (cd $machine; storework -k job -- echo ::: *); done
-        storework --results out job; cd out/1; ls large-copy; ls large | cut -c 1-2";
+        storework --results out job; echo out/1/*/2-* | grep -o '[a-z-]*/2-'
+        cp 1/small 2; (cd 2; storework job -- echo ::: small); storework --results out job; ls out/1/small";
     assert_eq!(
         Shell::new().run(0, lines).0,
-        "large\nlarge-copy\nsmall\nsmall-copy\nlarge\nsmall\nseq\nstderr\nstdout\n1-\n2-\n"
+        "large\nlarge-copy\nsmall\nsmall-copy\nlarge\nsmall\nlarge/2-\nsmall/2-\nseq\nstderr\nstdout\n"
     );
 }
 
@@ -156,6 +210,11 @@ fn names_come_from_lists_columns_and_groups() {
     ] {
         assert_eq!(shell.run(0, line).0, output, "{line}");
     }
+    shell.says(
+        2,
+        "storework -n 2 four -- cp {1} {2} ::: a b",
+        "use --colsep",
+    );
     shell.says(2, "storework four -- echo :::", "::: needs values");
     shell.says(2, "storework four -- echo :::: file", "does not know ::::");
     shell.says(2, "storework four ::: a", "the command is missing");

@@ -31,6 +31,8 @@ pub(super) struct Entry {
     pub name: Arc<[u8]>,
     pub position: usize,
     pub input: Option<Input>,
+    /// True if a slot has found that the file had changed since it was listed.
+    pub was_outdated: bool,
 }
 
 impl Entry {
@@ -56,7 +58,7 @@ pub struct Progress {
     pub from_earlier_runs: usize,
     /// The tasks that have failed.
     pub failed: usize,
-    /// The tasks that this worker is running.
+    /// The commands that this worker is running.
     pub running: usize,
     /// The position of the first task that has not finished.
     pub first_unfinished: usize,
@@ -89,6 +91,7 @@ impl Backlog {
                     name,
                     position,
                     input: None,
+                    was_outdated: false,
                 });
             }
         }

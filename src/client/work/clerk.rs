@@ -4,17 +4,18 @@
 //! A slot normally waits for the round that records its result. While tasks are quicker than that, the clerk claims
 //! some in advance, so that the slots do not wait and the batches grow.
 
-use std::mem::take;
+use std::mem::{replace, take};
 use std::time::Duration;
 
 use log::warn;
 
 use super::backlog::{Backlog, Entry};
 use super::desk::{Assignment, Desk, Load, Report, Verdict};
-use super::job::Job;
+use super::halting::Halting;
+use super::job::{Job, Stored};
 use super::listing::{Lister, Priority, Standing};
 use super::outages::Outages;
-use super::plan::{Event, Halt, Limit, Plan};
+use super::plan::{Halt, Plan};
 use super::record::{Record, State, Task};
 use super::session::Session;
 use crate::base::error::Error;
@@ -83,9 +84,9 @@ pub(super) struct Clerk<'a> {
     read_ahead: usize,
     last_quick_result: Instant,
     /// The positions at which the surveys of the other workers' tasks and of the queue go on.
-    cursors: [usize; 2],
-    /// The highest number of names that the job is known to have.
-    names: usize,
+    next_elsewhere: usize,
+    next_queued: usize,
+    halting: Halting,
     has_reported_loss: bool,
 }
 
@@ -106,8 +107,9 @@ impl<'a> Clerk<'a> {
             unrecorded: Vec::new(),
             read_ahead: 0,
             last_quick_result: Instant::now(),
-            cursors: [0; 2],
-            names: 0,
+            next_elsewhere: 0,
+            next_queued: 0,
+            halting: Halting::default(),
             has_reported_loss: false,
         }
     }
@@ -136,10 +138,9 @@ impl<'a> Clerk<'a> {
             let (assigned, is_behind) = self.round(reports, wanted)?;
 
             let is_idle = load.busy + load.ready + assigned + self.unrecorded.len() == 0;
-            let plan = &self.lister.plan;
-            if plan.is_halted && (is_idle || matches!(plan.halt, Some(Halt::Now(..))))
-                || self.is_finished()?
-            {
+            let stops_at_once = matches!(self.lister.plan.halt, Some(Halt::Now(..)));
+            let must_halt = self.lister.plan.is_halted && (stops_at_once || is_idle);
+            if must_halt || self.is_finished()? {
                 outages.stop.request();
             } else if is_idle && backlog.lock().queued() == 0 && began.elapsed() > MAX_IDLE_SESSION
             {
@@ -180,14 +181,18 @@ impl<'a> Clerk<'a> {
 
     /// Returns how many assignments the next round should make.
     fn wanted(&mut self, reports: &[Report], load: Load) -> usize {
-        let is_quick = |report: &&Report| matches!(&report.verdict, Verdict::Finish(run) if run.failure.is_none() && run.millis < QUICK.as_millis() as u64);
-        let quick = reports.iter().filter(is_quick).count() / self.group;
+        let quick = reports
+            .iter()
+            .filter(|report| report.has_succeeded_within(QUICK))
+            .count()
+            / self.group;
         if quick > 0 {
             self.last_quick_result = Instant::now();
         }
-        let plan = &self.lister.plan;
-        let capacity = match plan.halt.and_then(Halt::condition) {
-            _ if plan.is_halted => 0,
+        if self.lister.plan.is_halted {
+            return 0;
+        }
+        let capacity = match self.lister.plan.pending_halt() {
             // A spare could start before the result that halts the job is counted.
             Some(_) => self.slots,
             None => self.slots + MAX_SPARES.min(SPARES_PER_RESULT * quick),
@@ -198,6 +203,7 @@ impl<'a> Clerk<'a> {
     /// Records `reports`, and makes up to `wanted` assignments. Returns their number, and whether another round could
     /// make more of them at once.
     fn round(&mut self, reports: Vec<Report>, wanted: usize) -> Result<(usize, bool), Error> {
+        self.report_end_of_list()?;
         let reports = take(&mut self.unrecorded).into_iter().chain(reports);
         let mut steps =
             Vec::from_iter(reports.map(|report| (report.entry, Step::Record(report.verdict))));
@@ -233,6 +239,23 @@ impl<'a> Clerk<'a> {
         Ok((assigned, is_behind))
     }
 
+    /// Tells the job once that it has all of this worker's names.
+    fn report_end_of_list(&mut self) -> Result<(), Error> {
+        let Office {
+            job,
+            outages,
+            backlog,
+            ..
+        } = self.office;
+        let worker = self.lister.worker;
+        if self.lister.plan.open_lists.contains_key(&worker) && backlog.lock().progress().is_closed
+        {
+            (self.lister.plan, _) =
+                outages.retry(|| job.change_plan(|plan| Ok(plan.open_lists.remove(&worker))))?;
+        }
+        Ok(())
+    }
+
     /// Returns the number of queued tasks. While the list goes on, those that would not fill a group do not count.
     fn claimable(&self, backlog: &Backlog) -> usize {
         let queued = backlog.queued();
@@ -257,16 +280,16 @@ impl<'a> Clerk<'a> {
         } = self.office;
         let names = Vec::from_iter(steps.iter().map(|(entry, _)| &entry.name[..]));
         let results = outages.retry(|| {
-            let (read, mut claims) = (job.read(&names)?, claims);
-            if read.iter().any(|stored| stored.version == 0) && !self.has_reported_loss {
-                self.has_reported_loss = true;
-                warn!("records of this job are gone from the store, so finished tasks may run again and --status may \
-                       miss some");
-            }
-            job.change(&names, read, |at, record| self.take_step(record, &steps[at], &mut claims))
+            let read = job.read(&names)?;
+            self.mention_loss(&read);
+            let mut claims = claims;
+            job.change(&names, read, |at, record| {
+                self.take_step(record, &steps[at], &mut claims)
+            })
         })?;
 
-        let (mut assignments, mut tally, mut backlog) = (Vec::new(), 0, backlog.lock());
+        let mut assignments = Vec::new();
+        let mut backlog = backlog.lock();
         for ((entry, step), result) in steps.into_iter().zip(results) {
             match (result, step) {
                 (None, Step::Record(verdict)) => self.unrecorded.push(Report { entry, verdict }),
@@ -275,7 +298,9 @@ impl<'a> Clerk<'a> {
                 }
                 (None, Step::Look(standing)) => backlog.put_back(entry, standing),
                 (Some((Next::Backlog(standing), _)), step) => {
-                    tally += usize::from(self.counts_towards_halt(&step));
+                    if let Step::Record(Verdict::Finish(run)) = step {
+                        self.halting.note(&run, &self.lister);
+                    }
                     backlog.put_back(entry, standing);
                 }
                 (Some((Next::Digest, _)), _) => assignments.push(Assignment::Digest(entry)),
@@ -296,9 +321,21 @@ impl<'a> Clerk<'a> {
                 },
             }
         }
+        let progress = backlog.progress();
         drop(backlog);
-        self.count_towards_halt(tally)?;
+        self.halting
+            .count(job, outages, &mut self.lister, progress)?;
         Ok(assignments)
+    }
+
+    fn mention_loss(&mut self, read: &[Stored]) {
+        if read.iter().any(|stored| stored.version == 0)
+            && !replace(&mut self.has_reported_loss, true)
+        {
+            warn!(
+                "records of this job are gone from the store, so finished tasks may run again and --status may miss some"
+            );
+        }
     }
 
     /// Edits a record for one step. Taking a step twice has the effect of taking it once.
@@ -337,7 +374,7 @@ impl<'a> Clerk<'a> {
             Verdict::Retry => (State::Waiting, true),
             Verdict::Finish(run) => {
                 // The file may have got its digest since the claim.
-                task.file = entry.input.map(|input| input.fingerprint).or(task.file);
+                task.file = entry.input.map(|input| input.fingerprint);
                 (State::Finished(*run.clone()), run.failure.is_some())
             }
         };
@@ -350,56 +387,6 @@ impl<'a> Clerk<'a> {
                 .filter(|listing| listing.worker == self.lister.worker);
             own.for_each(|listing| listing.failures += 1);
         }
-    }
-
-    fn counts_towards_halt(&self, step: &Step) -> bool {
-        let (Step::Record(Verdict::Finish(run)), Some((event, _))) =
-            (step, self.lister.plan.halt.and_then(Halt::condition))
-        else {
-            return false;
-        };
-        match event {
-            Event::Fail => run.failure.is_some(),
-            Event::Success => run.failure.is_none(),
-            Event::Done => true,
-        }
-    }
-
-    /// Adds to the plan's tally, and halts the job if that has reached its limit.
-    fn count_towards_halt(&mut self, more: usize) -> Result<(), Error> {
-        let Office {
-            job,
-            outages,
-            backlog,
-            ..
-        } = self.office;
-        let plan = &self.lister.plan;
-        let Some((_, limit)) = plan
-            .halt
-            .and_then(Halt::condition)
-            .filter(|_| !plan.is_halted)
-        else {
-            return Ok(());
-        };
-        let progress = backlog.lock().progress();
-        self.names = self.names.max(progress.listed);
-        // A percentage needs the end of the list. Counting all names is slow, so it waits until the answer may be yes.
-        let is_percentage = matches!(limit, Limit::Percent(_));
-        let is_reached =
-            |tally, names| (progress.is_closed || !is_percentage) && limit.is_reached(tally, names);
-        if is_percentage && is_reached(plan.tally + more, self.names) {
-            self.names = outages.retry(|| job.count_names())?;
-        }
-        if more > 0 || is_reached(plan.tally, self.names) {
-            (self.lister.plan, ()) = outages.retry(|| {
-                job.change_plan(|plan| {
-                    plan.tally += more;
-                    plan.is_halted |= is_reached(plan.tally, self.names);
-                    Ok(())
-                })
-            })?;
-        }
-        Ok(())
     }
 
     /// Reads the plan and some tasks of other workers. Returns the time until the next poll.
@@ -422,22 +409,14 @@ impl<'a> Clerk<'a> {
         *lister.lock() = Some(self.lister.clone());
 
         let mut backlog = backlog.lock();
-        let queued = if follows_progress && has_peers {
-            SURVEY
-        } else {
-            0
-        };
-        let surveys = [
-            backlog.take_elsewhere(self.cursors[0], SURVEY),
-            backlog.take_queued(self.cursors[1], queued),
-        ];
+        let mut watched = backlog.take_elsewhere(self.next_elsewhere, SURVEY);
+        self.next_elsewhere = position_after(&watched);
+        if follows_progress && has_peers {
+            let queued = backlog.take_queued(self.next_queued, SURVEY);
+            self.next_queued = position_after(&queued);
+            watched.extend(queued);
+        }
         drop(backlog);
-        self.cursors = surveys.each_ref().map(|taken| {
-            taken
-                .get(SURVEY - 1)
-                .map_or(0, |(last, _)| last.position + 1)
-        });
-        let watched = Vec::from_iter(surveys.into_iter().flatten());
         let pause = POLL_PAUSE + POLL_PAUSE_PER_TASK * watched.len() as u32;
         self.look_at(watched)?;
         Ok(pause)
@@ -460,4 +439,11 @@ impl<'a> Clerk<'a> {
             .map(|(entry, standing)| (entry, Step::Look(standing)));
         self.exchange(steps.collect(), 0).map(drop)
     }
+}
+
+/// Returns the position at which a survey goes on. It starts again if it has not been full.
+fn position_after(survey: &[(Entry, Standing)]) -> usize {
+    survey
+        .get(SURVEY - 1)
+        .map_or(0, |(last, _)| last.position + 1)
 }

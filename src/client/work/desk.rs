@@ -38,6 +38,14 @@ pub(super) struct Report {
 }
 
 impl Report {
+    /// Returns true if the command has succeeded within `time`.
+    pub fn has_succeeded_within(&self, time: Duration) -> bool {
+        let Verdict::Finish(run) = &self.verdict else {
+            return false;
+        };
+        run.failure.is_none() && Duration::from_millis(run.millis) < time
+    }
+
     pub fn unfinished(entry: Entry) -> Report {
         Report {
             entry,
@@ -125,7 +133,8 @@ impl Desk {
     }
 
     pub fn assign(&self, assignments: Vec<Assignment>, low_water: usize) {
-        let (mut queues, count) = (self.queues.lock(), assignments.len());
+        let count = assignments.len();
+        let mut queues = self.queues.lock();
         queues.ready.extend(assignments);
         queues.low_water = low_water;
         drop(queues);

@@ -4,8 +4,8 @@
 //!
 //! | test | reads | tells |
 //! |---|---|---|
-//! | *stamp* | nothing but the size and the time of change | whether a machine's own file has changed |
-//! | *sample* | up to 64 KiB, when a file is listed with a new stamp | whether files differ; exactly, if they are small |
+//! | *stamp* | only the size and the time of change | whether a machine's own file has changed |
+//! | *sample* | up to 64 KiB of a file with a new stamp | whether files differ, and for small ones exactly |
 //! | *digest* | the whole file | whether large files with equal samples but different stamps are copies |
 //!
 //! A name with several columns has one fingerprint for all its files.
@@ -16,7 +16,7 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -26,7 +26,7 @@ const BLOCKS: u64 = 4;
 const BLOCK: usize = 16 << 10;
 const SAMPLE: u64 = BLOCKS * BLOCK as u64;
 
-/// A file gets a digest after its task if it has at most this size, plus this much for each second of the task.
+/// A task's file gets a digest if it has at most this size, plus this much for each second of the task.
 /// A task that is faster cannot have read its file, and the digest would cost far more than the task.
 const DIGESTED_BYTES: f64 = (64u64 << 20) as f64;
 const DIGESTED_BYTES_PER_SECOND: f64 = (2u64 << 30) as f64;
@@ -45,8 +45,9 @@ pub(super) struct Fingerprint {
 pub(super) struct Input {
     pub fingerprint: Fingerprint,
     pub size: u64,
-    /// The inode of the first file, which is the same on all machines that share its file system.
-    pub inode: u64,
+    /// Identifies the directory of the first file. It is the same on all machines that share that directory, and unlike
+    /// the file's inode it stays when a command replaces the file.
+    pub origin: u64,
 }
 
 /// The regular files among the values of a name, before they are read.
@@ -78,7 +79,7 @@ impl<'a> Files<'a> {
                 digest: None,
             }),
             size: self.0.iter().map(|(_, found)| found.len()).sum(),
-            inode: self.0[0].1.ino(),
+            origin: origin(self.0[0].0).unwrap_or(stamp),
         })
     }
 
@@ -125,6 +126,16 @@ fn stamp(found: &Metadata, hash: &mut Xxh3Default) {
     hash.update(numbers.map(i64::to_le_bytes).as_flattened());
 }
 
+fn origin(file: &Path) -> Option<u64> {
+    let directory = fs::metadata(Path::new(".").join(file).parent()?).ok()?;
+    // The top directories of different disks have the same inode.
+    let age = directory
+        .created()
+        .ok()
+        .and_then(|created| created.duration_since(UNIX_EPOCH).ok());
+    Some(directory.ino() ^ age.unwrap_or_default().as_nanos() as u64)
+}
+
 fn sample(file: &File, size: u64, hash: &mut Xxh3Default) -> io::Result<()> {
     let mut buffer = [0; BLOCK];
     let block = &mut buffer[..size.min(BLOCK as u64) as usize];
@@ -169,6 +180,9 @@ mod tests {
 
     #[test]
     fn stored_hashes_keep_their_values() {
-        assert_eq!(hashes(&b"0123456".repeat(100_000)), (0, 0));
+        assert_eq!(
+            hashes(&b"0123456".repeat(100_000)),
+            (1124641645677802165, 11559994839036764042)
+        );
     }
 }

@@ -178,8 +178,8 @@ impl Job {
         Ok(ids)
     }
 
-    /// Makes the failed tasks wait again and a halted job go on. Returns the number of those tasks, or `None` if the
-    /// job has no tasks at all.
+    /// Makes the failed tasks wait again, lets a halted job go on, and gives up the lists that were cut short. Returns
+    /// the number of those tasks, or `None` if the job has no tasks at all.
     pub fn retry_failed(&self) -> Result<Option<usize>, Error> {
         let status = self.status()?;
         if status.total() == 0 {
@@ -187,6 +187,7 @@ impl Job {
         }
         self.change_plan(|plan| {
             plan.resume();
+            plan.drop_open_lists(|_| true);
             Ok(())
         })?;
         let mut names = Vec::from_iter(status.failed.iter().map(|(name, _)| &name[..]));
@@ -443,7 +444,7 @@ impl Job {
 fn chunks_of(record: &Record) -> BTreeSet<(u64, u64)> {
     let mut chunks = BTreeSet::new();
     for run in record.tasks.iter().filter_map(Task::run) {
-        if let (None, Some(output)) = (run.group, &run.output)
+        if let (None, Some(output)) = (&run.group, &run.output)
             && let Kept::Chunks(id) = output.kept
         {
             chunks.insert((id, output.stdout + output.stderr));

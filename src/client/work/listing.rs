@@ -32,10 +32,23 @@ pub(super) enum Priority {
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Standing {
     Queued(Priority),
-    /// Another worker is running the task, or is to retry it.
+    /// Another worker is running the task, or is better placed to run it.
     Elsewhere,
     Done,
     Failed(Box<Task>),
+}
+
+/// Why a task is the one for a machine's file, from the strongest reason to the weakest.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Match {
+    /// The task has finished for a file with this very stamp.
+    Finished,
+    /// This machine has listed the file for this task, and the file has not changed.
+    Unchanged,
+    /// Nothing shows that the task is for another file.
+    Copy,
+    /// The file differs, but it may be shared with the machine whose command is changing it. The result will tell.
+    InUse,
 }
 
 /// A name on a worker's list.
@@ -89,6 +102,9 @@ impl Lister {
         record.order = Some(record.order.map_or(order, |earlier| earlier.min(order)));
 
         let task = &mut record.tasks[at];
+        if file.is_some() && has_run_without_file(task) {
+            task.reset();
+        }
         let is_here = |listing: &Listing| self.is_here(listing, item.name);
         if task.run().is_none() {
             task.file = task.file.or(file);
@@ -112,10 +128,10 @@ impl Lister {
     /// Claims a task that [`list`](Lister::list) has returned.
     pub fn claim(&self, task: &mut Task, item: Item<'_>) {
         self.enter(task, item);
-        task.file = item.input.map(|input| input.fingerprint).or(task.file);
+        task.file = item.input.map(|input| input.fingerprint);
         task.state = State::Running {
             session: self.session.clone(),
-            inode: item.input.map(|input| input.inode),
+            origin: item.input.map(|input| input.origin),
         };
     }
 
@@ -128,7 +144,7 @@ impl Lister {
             // This claim is left from a write whose reply was lost.
             State::Running { session, .. } if *session == self.session => Priority::Urgent,
             State::Running { .. } => return Standing::Elsewhere,
-            _ if self.leaves_retry(task) => return Standing::Elsewhere,
+            _ if self.has_better_peer(task, item) => return Standing::Elsewhere,
             State::Abandoned(_) => Priority::Urgent,
             State::Waiting if task.failures > 0 => Priority::Retry(task.failures),
             State::Waiting if self.peers(task).next().is_none() => Priority::Urgent,
@@ -139,26 +155,45 @@ impl Lister {
 
     /// Returns the position of the task that is for this machine's file, if there is one.
     fn choose(&self, record: &Record, item: Item<'_>) -> Option<usize> {
+        let is_new_here = record
+            .tasks
+            .iter()
+            .all(|task| self.earlier(task, item.name).is_none());
+        let tasks = record.tasks.iter().enumerate();
+        let matches =
+            tasks.filter_map(|(at, task)| Some((self.compare(task, item, is_new_here)?, at)));
+        matches.min().map(|(_, at)| at)
+    }
+
+    /// `is_new_here` is true if this machine has not listed the name before.
+    fn compare(&self, task: &Task, item: Item<'_>, is_new_here: bool) -> Option<Match> {
+        let earlier = self.earlier(task, item.name);
+        if task.run().is_some() && has_stamp(task, item) {
+            return Some(Match::Finished);
+        }
+        if differs(task, item) {
+            // Clones of one disk look like a shared one. Each waits only once, or they would all run one after another.
+            let may_wait = is_new_here || earlier.is_some();
+            let own = item.input.map(|input| input.origin);
+            let is_in_use = matches!(task.state, State::Running { origin, .. } if origin == own);
+            return (may_wait && is_in_use).then_some(Match::InUse);
+        }
+        // A file that is gone has not changed. Commands such as `gzip` remove their files.
         let stamp = item.input.map(|input| input.fingerprint.stamp);
-        let rank = |task: &Task| {
-            let mut listings = task.listings.iter();
-            let earlier = listings.find(|listing| self.replaces(listing, item.name));
-            // A file that is gone has not changed. Commands such as `gzip` remove their files.
-            let is_unchanged =
-                |listing: &Listing| stamp.is_none() || stamp == listing.file.map(|file| file.stamp);
-            match (task.run(), earlier) {
-                (Some(_), _) if has_stamp(task, item) => Some(0),
-                _ if differs(task, item) => None,
-                (_, Some(earlier)) if is_unchanged(earlier) => Some(1),
-                (Some(_), Some(_)) => None,
-                _ => Some(2),
+        match earlier {
+            Some(listing) if stamp.is_none() || stamp == listing.file.map(|file| file.stamp) => {
+                Some(Match::Unchanged)
             }
-        };
-        let ranked = record.tasks.iter().enumerate();
-        let (_, at) = ranked
-            .filter_map(|(at, task)| Some((rank(task)?, at)))
-            .min()?;
-        Some(at)
+            // A new stamp outdates a result even if the sample is the same.
+            Some(_) if task.run().is_some() => None,
+            _ => Some(Match::Copy),
+        }
+    }
+
+    fn earlier<'a>(&self, task: &'a Task, name: &[u8]) -> Option<&'a Listing> {
+        task.listings
+            .iter()
+            .find(|listing| self.replaces(listing, name))
     }
 
     /// Puts this worker's listing in the place of those that it replaces.
@@ -223,22 +258,31 @@ impl Lister {
             .all(|peer| draw(name, peer.worker) < draw(name, self.worker))
     }
 
-    /// Returns true if the task has failed less often on the machine of a peer. Some worker is always among those with
-    /// the fewest failures, so they cannot all wait for each other.
-    fn leaves_retry(&self, task: &Task) -> bool {
-        let failures = |host: &str, worker: u64| {
+    /// Returns true if a peer has the file that this machine lacks, or if the task has failed less often on a peer's
+    /// machine. Some worker is always among the best, so they cannot all wait for each other.
+    fn has_better_peer(&self, task: &Task, item: Item<'_>) -> bool {
+        let handicap = |lacks_file: bool, host: &str, worker: u64| {
             let on_host = task.listings.iter().filter(|listing| listing.host == host);
             let of_worker = on_host.clone().filter(|listing| listing.worker == worker);
-            let count = |listing: &Listing| listing.failures;
+            let failures = |listing: &Listing| listing.failures;
             (
-                on_host.map(count).sum::<u32>(),
-                of_worker.map(count).sum::<u32>(),
+                lacks_file,
+                on_host.map(failures).sum::<u32>(),
+                of_worker.map(failures).sum::<u32>(),
             )
         };
-        let own = failures(&self.host, self.worker);
+        let own = handicap(item.input.is_none(), &self.host, self.worker);
         self.peers(task)
-            .any(|peer| failures(&peer.host, peer.worker) < own)
+            .any(|peer| handicap(peer.file.is_none(), &peer.host, peer.worker) < own)
     }
+}
+
+/// Returns true if a task has finished on a machine on which its name was no file. Format 1 does not know that.
+fn has_run_without_file(task: &Task) -> bool {
+    task.file.is_none()
+        && task
+            .run()
+            .is_some_and(|run| run.command.is_some() && run.altered.is_none())
 }
 
 fn draw(name: &[u8], worker: u64) -> u64 {
@@ -263,10 +307,6 @@ fn differs(task: &Task, item: Item<'_>) -> bool {
     let (Some(file), Some(input)) = (task.file, item.input) else {
         return false;
     };
-    // On a shared file system, the running command may be changing this very file. Its result will tell.
-    if matches!(task.state, State::Running { inode, .. } if inode == Some(input.inode)) {
-        return false;
-    }
     let own = input.fingerprint;
     file.sample != own.sample
         || file
@@ -325,7 +365,7 @@ mod tests {
             input: Some(Input {
                 fingerprint,
                 size: 0,
-                inode: stamp,
+                origin: stamp,
             }),
             ..name(b"a")
         }
@@ -406,11 +446,36 @@ mod tests {
         let (mut record, first, mut halfway) =
             (Record::default(), worker(1, "a"), file(3, 3, None));
         first.claim(first.list(&mut record, file(1, 1, None)), file(1, 1, None));
-        halfway.input.as_mut().unwrap().inode = 1;
+        halfway.input.as_mut().unwrap().origin = 1;
         assert_eq!(
             list(&mut record, &worker(2, "b"), halfway),
             Standing::Elsewhere
         );
+    }
+
+    #[test]
+    fn a_machine_that_lacks_a_file_does_not_finish_its_task_for_a_machine_that_has_it() {
+        let mut record = Record::default();
+        list(&mut record, &worker(1, "a"), file(1, 1, None));
+        assert_eq!(
+            list(&mut record, &worker(2, "b"), name(b"a")),
+            Standing::Elsewhere
+        );
+
+        let (mut record, run) = (
+            Record::default(),
+            Run {
+                command: Some(0),
+                ..Run::default()
+            },
+        );
+        worker(100, "b").list(&mut record, name(b"a")).state = State::Finished(run);
+        assert_eq!(
+            list(&mut record, &worker(101, "c"), name(b"a")),
+            Standing::Done
+        );
+        assert_eq!(list(&mut record, &worker(1, "a"), file(1, 1, None)), URGENT);
+        assert_eq!(record.tasks.len(), 1);
     }
 
     #[test]

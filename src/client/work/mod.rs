@@ -16,12 +16,18 @@
 //! and one deletion gives them all back. A worker stops its tasks before its lock can expire, and then starts a new
 //! session. A lock that has gone never returns, so others can take over a claim without locking anything.
 //!
-//! `record`, `listing`, `plan` and `backlog` decide, `job` and `output` call the store, and `worker` runs the threads.
+//! | modules | job |
+//! |---|---|
+//! | `record`, `plan`, `files` | The stored values, and the fingerprints of files. |
+//! | `listing`, `backlog` | Decide which task is a worker's file, and which task runs next. |
+//! | `job`, `output`, `session`, `outages` | Call the store. |
+//! | `worker`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
 mod backlog;
 mod clerk;
 mod desk;
 mod files;
+mod halting;
 mod job;
 mod listing;
 mod outages;

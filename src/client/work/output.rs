@@ -110,36 +110,38 @@ impl Outputs {
                 "{size} bytes are more than a quarter of --max-output"
             )));
         }
-        let id = random_bits() as u64;
-        let why = match self.write_chunks(id, captured, limit, outages) {
-            Ok(true) => return Ok(Kept::Chunks(id)),
-            Ok(false) => "the job has reached --max-output".into(),
-            Err(error) if is_final(&error) => error.to_string(),
-            Err(error) => return Err(error),
+        // A repeated increment may count twice, which only lowers the limit.
+        let total = match outages.retry(|| self.count(size as i64)) {
+            Err(error) if is_final(&error) => return Ok(self.refuse(&error.to_string())),
+            total => total?,
         };
-        self.delete(id, size);
-        Ok(self.refuse(&why))
+        if total > limit as i64 {
+            let _ = self.count(-(size as i64));
+            return Ok(self.refuse("the job has reached --max-output"));
+        }
+        let id = random_bits() as u64;
+        match self.write_chunks(id, captured, outages) {
+            Err(error) if is_final(&error) => {
+                self.delete(id, size);
+                Ok(self.refuse(&error.to_string()))
+            }
+            written => written.map(|()| Kept::Chunks(id)),
+        }
     }
 
-    /// Returns false if the job has no room.
     fn write_chunks(
         &self,
         id: u64,
         captured: Captured<'_>,
-        limit: u64,
         outages: &Outages,
-    ) -> Result<bool, Error> {
-        // A repeated increment may count twice, which only lowers the limit.
-        if outages.retry(|| self.count(captured.size() as i64))? > limit as i64 {
-            return Ok(false);
-        }
+    ) -> Result<(), Error> {
         let mut reader = captured.read().map_err(Error::Io)?;
         for (key, length) in self.chunks(id, captured.size()) {
             let mut chunk = vec![0; length];
             reader.read_exact(&mut chunk).map_err(Error::Io)?;
             outages.retry(|| self.store.put(key.as_bytes(), &chunk))?;
         }
-        Ok(true)
+        Ok(())
     }
 
     fn refuse(&self, why: &str) -> Kept {

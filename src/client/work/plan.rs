@@ -1,10 +1,12 @@
 //! `Plan`: what all workers of a job agree on. Its format 1 is the word `1` and the plan as JSON.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
+
+use super::record::Run;
 
 pub(super) const FORMAT: &str = "1 ";
 
@@ -15,13 +17,15 @@ pub struct Plan {
     /// own command, and never run them.
     pub commands: Vec<Command>,
     pub(super) halt: Option<Halt>,
-    /// The number of the tasks that count towards `halt`.
-    pub(super) tally: usize,
+    /// The number of each worker's tasks that count towards `halt`.
+    pub(super) tallies: BTreeMap<u64, usize>,
     pub(super) is_halted: bool,
     /// The highest number that a worker has got.
     pub(super) newest: u64,
     /// The numbers of the workers by the ids of their sessions. When a plan is read, it loses the ended sessions.
     pub(super) sessions: BTreeMap<String, u64>,
+    /// The hosts of the workers that have not reached the end of their lists, by the workers' numbers.
+    pub open_lists: BTreeMap<u64, String>,
 }
 
 /// Everything that decides which command line a name gets.
@@ -90,17 +94,48 @@ impl Plan {
         worker > self.newest || self.sessions.values().any(|number| *number == worker)
     }
 
+    /// Returns the condition under which the job will halt, unless it has halted.
+    pub(super) fn pending_halt(&self) -> Option<(Event, Limit)> {
+        if self.is_halted {
+            None
+        } else {
+            self.halt?.condition()
+        }
+    }
+
+    pub(super) fn tally(&self) -> usize {
+        self.tallies.values().sum()
+    }
+
     /// Lets a halted job go on, and starts to count again.
     pub(super) fn resume(&mut self) {
-        (self.tally, self.is_halted) = (0, false);
+        self.tallies.clear();
+        self.is_halted = false;
+    }
+
+    /// Forgets the open lists of ended workers on the hosts that `is_meant`.
+    pub(super) fn drop_open_lists(&mut self, is_meant: impl Fn(&str) -> bool) {
+        let running = BTreeSet::from_iter(self.sessions.values());
+        self.open_lists
+            .retain(|worker, host| running.contains(worker) || !is_meant(host));
     }
 }
 
 impl Halt {
-    pub(super) fn condition(self) -> Option<(Event, Limit)> {
+    fn condition(self) -> Option<(Event, Limit)> {
         match self {
             Halt::Never => None,
             Halt::Soon(event, limit) | Halt::Now(event, limit) => Some((event, limit)),
+        }
+    }
+}
+
+impl Event {
+    pub(super) fn includes(self, run: &Run) -> bool {
+        match self {
+            Event::Fail => run.failure.is_some(),
+            Event::Success => run.failure.is_none(),
+            Event::Done => true,
         }
     }
 }
@@ -186,8 +221,8 @@ mod tests {
     fn plans_of_format_1_are_read_and_written_unchanged() {
         let value = concat!(
             r#"1 {"commands":[{"words":[{"Unix":[108,115]}],"is_script":false,"has_columns":true,"separator":",","#,
-            r#""group":1}],"halt":{"now":["fail",{"tasks":1}]},"tally":1,"is_halted":true,"newest":2,"#,
-            r#""sessions":{"a:1:f":2}}"#,
+            r#""group":1}],"halt":{"now":["fail",{"tasks":1}]},"tallies":{"1":1},"is_halted":true,"newest":2,"#,
+            r#""sessions":{"a:1:f":2},"open_lists":{"2":"a"}}"#,
         );
         let plan: Plan = decode(FORMAT, value.as_bytes()).unwrap();
         assert_eq!(str::from_utf8(&encode(FORMAT, &plan)), Ok(value));

@@ -49,8 +49,8 @@ pub enum State {
     Running {
         /// The id of the session.
         session: String,
-        /// The inode of the task's file.
-        inode: Option<u64>,
+        /// Identifies the directory that holds the task's file.
+        origin: Option<u64>,
     },
     /// The task waits again, because this session has ended. Its result still counts if it comes before a new claim.
     Abandoned(String),
@@ -74,12 +74,21 @@ pub struct Run {
     pub failure: Option<Failure>,
     /// What the command has printed. Format 1 does not know that.
     pub output: Option<Output>,
-    /// A random number that the tasks of one command line share, if there were several.
+    /// The tasks that have shared the command line, if there were several.
     #[serde(skip_serializing_if = "is_default")]
-    pub group: Option<u64>,
+    pub group: Option<Group>,
     /// The stamp of the file after the attempt, if it has changed during the attempt.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) altered: Option<u64>,
+}
+
+/// The tasks of one command line.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Group {
+    /// A random number that all of them have.
+    pub id: u64,
+    /// Their number.
+    pub size: usize,
 }
 
 /// How an attempt has failed.
@@ -153,7 +162,7 @@ impl Record {
             "listed" | "shared" => State::Waiting,
             "running" => State::Running {
                 session,
-                inode: None,
+                origin: None,
             },
             "done" | "failed" => State::Finished(Run {
                 session,
@@ -213,11 +222,15 @@ impl Task {
     /// Makes the task wait again if it has failed.
     pub(super) fn reset_if_failed(&mut self) {
         if self.failure().is_some() {
-            (self.state, self.failures) = (State::Waiting, 0);
-            self.listings
-                .iter_mut()
-                .for_each(|listing| listing.failures = 0);
+            self.reset();
         }
+    }
+
+    pub(super) fn reset(&mut self) {
+        (self.state, self.failures) = (State::Waiting, 0);
+        self.listings
+            .iter_mut()
+            .for_each(|listing| listing.failures = 0);
     }
 
     /// Returns true if the texts that are printed on terminals have no control characters.
@@ -281,7 +294,7 @@ mod tests {
     fn records_of_format_2_are_read_and_written_unchanged() {
         let value = concat!(
             r#"2 {"order":[1,7],"tasks":[{"state":"waiting","listings":[{"worker":1,"host":"a","directory":0}]},"#,
-            r#"{"state":{"running":{"session":"a:1:f","inode":5}},"listings":[]},"#,
+            r#"{"state":{"running":{"session":"a:1:f","origin":5}},"listings":[]},"#,
             r#"{"state":{"abandoned":"a:1:f"},"listings":[]},"#,
             r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
             r#""output":{"stdout":1,"stderr":0,"kept":{"here":"\n"}}}},"listings":[]},"#,
@@ -289,7 +302,7 @@ mod tests {
             r#""output":{"stdout":1,"stderr":0,"kept":"nowhere"}}},"listings":[]},"#,
             r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
             r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
-            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"group":8,"altered":9}},"failures":1,"#,
+            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"group":{"id":8,"size":2},"altered":9}},"failures":1,"#,
             r#""file":{"stamp":1,"sample":2,"digest":3},"#,
             r#""listings":[{"worker":2,"host":"b","directory":6,"file":{"stamp":1,"sample":2},"failures":1}]}]}"#,
         );

@@ -1,16 +1,17 @@
 //! `Slot`: the place in which tasks run, and what the thread of a slot does around each attempt.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 use log::warn;
 
 use super::backlog::Entry;
 use super::desk::{Assignment, Report, Verdict};
-use super::files::Files;
+use super::files::{Files, Input};
 use super::job::Job;
 use super::outages::Outages;
 use super::output::Captured;
-use super::record::{Failure, Kept, Run, values};
+use super::record::{Failure, Group, Kept, Run, values};
 use super::session::Session;
 use crate::base::error::Error;
 use crate::protocol::placement::Key;
@@ -52,7 +53,7 @@ pub trait Slot: Send {
     fn output(&self) -> Option<Captured<'_>>;
 
     /// Passes that output on. `is_refused` is true if it is a result that the store does not keep. The result is
-    /// recorded only afterwards, so a crash can repeat output, but cannot lose it.
+    /// recorded only afterwards, so a crash can repeat what this method has printed, but cannot lose it.
     ///
     /// # Errors
     /// An error has the same effect as in [`run`](Slot::run).
@@ -82,43 +83,63 @@ impl Shift<'_> {
                 Ok(vec![Report::unfinished(entry)])
             }
             Assignment::Run {
-                mut entries,
+                entries,
                 failures,
                 token,
-            } => {
-                // A file may wait for hours after it was listed. If it has changed, it belongs to another task.
-                let changed = entries.extract_if(.., refresh);
-                let mut reports = Vec::from_iter(changed.map(Report::unfinished));
-                // The claim may have taken longer than the session has lasted.
-                if entries.is_empty() || self.session.has_ended() {
-                    reports.extend(entries.into_iter().map(Report::unfinished));
-                    return Ok(reports);
-                }
-                let attempt = Attempt {
-                    names: entries.iter().map(|entry| &entry.name[..]).collect(),
-                    position: entries[0].position,
-                    token,
-                    is_last: failures >= self.retries,
-                    session: self.session,
-                };
-                let began = Instant::now();
-                let verdict = self.attempt(&attempt, slot)?;
-                let time = began.elapsed();
-                for mut entry in entries {
-                    let mut verdict = verdict.clone();
-                    if let Verdict::Finish(run) = &mut verdict {
-                        run.altered = self.altered_stamp(&entry);
-                        if run.altered.is_none()
-                            && entry.input.is_some_and(|input| input.deserves_digest(time))
-                        {
-                            self.add_digest(&mut entry);
-                        }
-                    }
-                    reports.push(Report { entry, verdict });
-                }
-                Ok(reports)
+            } => self.run(entries, failures, token, slot),
+        }
+    }
+
+    fn run(
+        &self,
+        mut entries: Vec<Entry>,
+        failures: u32,
+        token: i64,
+        slot: &mut impl Slot,
+    ) -> Result<Vec<Report>, Error> {
+        // A file may wait for hours after it was listed. If it has changed, it belongs to another task. That is checked
+        // only once, or a log that keeps growing would never run.
+        let outdated = entries.extract_if(.., |entry| !entry.was_outdated && refresh(entry));
+        let mut reports = Vec::from_iter(outdated.map(Report::unfinished));
+        // The command may change or remove its file, so the digest comes first if it is sure to be needed.
+        for entry in &mut entries {
+            if entry
+                .input
+                .is_some_and(|input| input.deserves_digest(Duration::ZERO))
+            {
+                self.add_digest(entry);
             }
         }
+        // The claim may have taken longer than the session has lasted.
+        if entries.is_empty() || self.session.has_ended() {
+            reports.extend(entries.into_iter().map(Report::unfinished));
+            return Ok(reports);
+        }
+        let attempt = Attempt {
+            names: entries.iter().map(|entry| &entry.name[..]).collect(),
+            position: entries[0].position,
+            token,
+            is_last: failures >= self.retries,
+            session: self.session,
+        };
+        let began = Instant::now();
+        let verdict = self.attempt(&attempt, slot)?;
+        let time = began.elapsed();
+        for mut entry in entries {
+            let mut verdict = verdict.clone();
+            if let Verdict::Finish(run) = &mut verdict {
+                run.altered = self.altered_stamp(&entry);
+                if entry.input.is_some_and(|input| input.deserves_digest(time)) {
+                    self.add_digest(&mut entry);
+                    // If it is too late for a digest, this value keeps other files from passing as copies.
+                    if let Some(Input { fingerprint, .. }) = &mut entry.input {
+                        fingerprint.digest.get_or_insert(fingerprint.stamp);
+                    }
+                }
+            }
+            reports.push(Report { entry, verdict });
+        }
+        Ok(reports)
     }
 
     fn attempt(&self, attempt: &Attempt<'_>, slot: &mut impl Slot) -> Result<Verdict, Error> {
@@ -155,7 +176,10 @@ impl Shift<'_> {
             millis,
             failure,
             output: Some(output),
-            group: (attempt.names.len() > 1).then(|| random_bits() as u64),
+            group: (attempt.names.len() > 1).then(|| Group {
+                id: random_bits() as u64,
+                size: attempt.names.len(),
+            }),
             altered: None,
         })))
     }
@@ -170,7 +194,8 @@ impl Shift<'_> {
         if stamp == before.fingerprint.stamp {
             return None;
         }
-        if !self.has_warned.swap(true, Relaxed) {
+        // Among several columns, one is often the file that the command writes.
+        if values(&entry.name).count() == 1 && !self.has_warned.swap(true, Relaxed) {
             warn!(
                 "{} has changed while its task ran; such a file counts as finished until it changes again",
                 Key::new(&entry.name)
@@ -193,5 +218,7 @@ impl Shift<'_> {
 fn refresh(entry: &mut Entry) -> bool {
     let known = entry.input.map(|input| input.fingerprint);
     entry.input = Files::among(values(&entry.name)).examine(known);
-    entry.input.map(|input| input.fingerprint) != known
+    let has_changed = entry.input.map(|input| input.fingerprint) != known;
+    entry.was_outdated |= has_changed;
+    has_changed
 }

@@ -190,7 +190,10 @@ impl Worker {
 
     /// Declares that the list has ended.
     pub fn close(&self) {
-        self.office.backlog.lock().close();
+        // After a stop, `add` has dropped its names.
+        if !self.office.outages.stop.is_requested() {
+            self.office.backlog.lock().close();
+        }
         self.office.desk.wake_clerk();
     }
 
@@ -283,6 +286,10 @@ impl Worker {
             let worker = earlier.unwrap_or(plan.newest + 1);
             plan.newest = plan.newest.max(worker);
             plan.sessions.insert(session.id.clone(), worker);
+            if earlier.is_none() {
+                plan.drop_open_lists(|host| host == session::host());
+                plan.open_lists.insert(worker, session::host());
+            }
             Ok(worker)
         })?;
         let lister = new_lister(worker, session.id.clone(), plan);
@@ -312,7 +319,6 @@ impl Worker {
             slots.len(),
             self.settings.command.group,
         );
-        let report = |result: Result<(), Error>| result.unwrap_or_else(|error| self.fail(error));
         let keep_busy = |slot: &mut _| {
             while let Some(assignment) = desk.next() {
                 desk.report(shift.work(assignment, slot).unwrap_or_else(|error| {
@@ -330,14 +336,20 @@ impl Worker {
                     Err(error) => self.fail(Error::Io(error)),
                 }
             }
-            report(clerk.serve(self.settings.follows_progress));
+            // If the store has failed, further calls would only delay the exit.
+            let mut result = clerk.serve(self.settings.follows_progress);
             desk.close();
             // The results so far should not wait for the tasks that are slow to stop.
-            report(clerk.finish());
+            result = result.and_then(|()| clerk.finish());
+            if result.is_err() {
+                self.stop();
+            }
             for thread in threads {
                 thread.join().expect("a slot does not panic");
             }
-            report(clerk.finish());
+            if let Err(error) = result.and_then(|()| clerk.finish()) {
+                self.fail(error);
+            }
         });
         clerk.into_plan()
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use indicatif::ProgressBar;
 use log::{error, warn};
 
-use super::display::{self, Bar, MAX_NAMED, describe_waiting, shown};
+use super::display::{self, Bar, MAX_NAMED, describe_open_lists, describe_waiting, shown};
 use super::options::Options;
 use super::output::{Printer, no_room};
 use super::results::{Folder, JOBLOG_HEADER, cannot_write, joblog_line};
@@ -22,7 +22,8 @@ use crate::client::work::{Job, JobStatus, Outages, Plan, Run, Task, values};
 use crate::programs::cli;
 use crate::sys::Instant;
 
-/// The exit status if tasks have not finished.
+/// The exit statuses if results are missing or outdated, and if tasks have not finished.
+const INCOMPLETE: u8 = 4;
 const UNFINISHED: u8 = 6;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -34,8 +35,10 @@ const SCAN_PAUSE_FACTOR: u32 = 10;
 struct Finished<'a> {
     values: Vec<&'a [u8]>,
     run: &'a Run,
-    /// Its number among the different files with this name, if there are several.
-    file: Option<usize>,
+    /// The number of its tasks that still have this result.
+    tasks: usize,
+    /// Its number among the different files with this name, from 1.
+    file: usize,
 }
 
 /// Makes sure that the results can be saved, before the work for them begins.
@@ -54,8 +57,14 @@ pub fn prepare(options: &Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Does what the options ask for, and returns the status of the whole job.
-pub fn run(job: &Job, name: &str, options: &Options, bar: &Bar) -> Result<ExitCode, Error> {
+/// Does what the options ask for, and returns the status of the whole job. The caller has listed `listed` names.
+pub fn run(
+    job: &Job,
+    name: &str,
+    options: &Options,
+    bar: &Bar,
+    listed: usize,
+) -> Result<ExitCode, Error> {
     let outages = Outages::new(options.max_outage);
     let status = if options.wait {
         wait(job, &outages, options.ttl, bar)?
@@ -66,7 +75,12 @@ pub fn run(job: &Job, name: &str, options: &Options, bar: &Bar) -> Result<ExitCo
     if status.total() == 0 && plan.commands.is_empty() {
         return Ok(display::no_such_job(name));
     }
-    let mut missing = 0;
+    let mut is_whole = status.total() >= listed;
+    if !is_whole {
+        error!(
+            "the store has lost results of this job; run the same command again to replace them"
+        );
+    }
     if options.output || options.results.is_some() || options.joblog.is_some() {
         let tasks = outages.retry(|| job.tasks())?;
         let finished = command_lines(&tasks);
@@ -74,56 +88,79 @@ pub fn run(job: &Job, name: &str, options: &Options, bar: &Bar) -> Result<ExitCo
             write_joblog(path, &finished, &plan)?;
         }
         if options.output || options.results.is_some() {
-            missing = fetch_outputs(job, &outages, &finished, options)?;
+            is_whole &= fetch_outputs(job, &outages, &finished, options)?;
         }
+        // While workers run, the results of a group may be half recorded.
+        is_whole &= !status.workers.is_empty() || check_groups(&finished);
     }
     let code = summarize(name, &status, &plan);
-    if missing > 0 {
-        return Err(Error::Io(io::Error::other(format!(
-            "the store does not have the output of {}; their machines have printed it, and --max-output keeps more",
-            counted(missing, "task")
-        ))));
-    }
-    Ok(code)
+    Ok(if is_whole {
+        code
+    } else {
+        ExitCode::from(INCOMPLETE)
+    })
 }
 
-/// Returns when no worker runs and no task is left, or when tasks have been without any worker for `patience`.
+/// Returns false if a command line has had a name that has run again since, so that its result is partly outdated.
+fn check_groups(lines: &[Finished<'_>]) -> bool {
+    let is_outdated = |line: &&Finished<'_>| {
+        line.run
+            .group
+            .as_ref()
+            .is_some_and(|group| line.tasks < group.size)
+    };
+    let Some(line) = lines.iter().find(is_outdated) else {
+        return true;
+    };
+    error!(
+        "the result of {} includes an outdated one, of a name that shared its command (-n) and has run again; for \
+         clean results, use --forget and run the job again",
+        shown(&line.values.join(&0))
+    );
+    false
+}
+
+/// Returns when no worker runs and nothing is left, or when work has been without any worker for `patience`.
 fn wait(job: &Job, outages: &Outages, patience: Duration, bar: &Bar) -> Result<JobStatus, Error> {
     cli::keeps_waiting("the job has not finished");
     bar.0.reset();
-    let (mut next_scan, mut finished_earlier) = (Instant::now(), None);
+    let mut finished_earlier = None;
+    let mut scan = || {
+        let status = outages.retry(|| job.status())?;
+        bar.show_job(&status, *finished_earlier.get_or_insert(status.finished()));
+        Ok::<_, Error>(status)
+    };
+    let mut next_scan = Instant::now();
     let mut deserted_since: Option<Instant> = None;
     loop {
         let plan = outages.retry(|| job.plan())?;
-        let is_due = Instant::now() >= next_scan && (bar.is_visible() || !plan.has_workers());
-        if is_due || !plan.has_workers() && deserted_since.is_none() {
-            let scan_began = Instant::now();
-            let status = outages.retry(|| job.status())?;
-            next_scan = Instant::now() + SCAN_PAUSE_FACTOR * scan_began.elapsed();
-            bar.show_job(&status, *finished_earlier.get_or_insert(status.finished()));
-            if !plan.has_workers() && status.workers.is_empty() {
-                let waiting = status.total() - status.finished();
-                if waiting == 0
-                    || plan.halted_by().is_some()
-                    || deserted_since.is_some_and(|since| since.elapsed() > patience)
-                {
+        if plan.has_workers() {
+            deserted_since = None;
+            if bar.is_visible() && Instant::now() >= next_scan {
+                let began = Instant::now();
+                scan()?;
+                next_scan = Instant::now() + SCAN_PAUSE_FACTOR * began.elapsed();
+            }
+        } else if deserted_since.is_none_or(|since| since.elapsed() > patience) {
+            let status = scan()?;
+            // A worker may have started during the scan.
+            if status.workers.is_empty() {
+                if is_over(&status, &plan) || deserted_since.is_some() {
                     bar.finish();
                     return Ok(status);
                 }
-                if deserted_since.is_none() {
-                    warn!(
-                        "no worker is running; waiting {patience:?} (--ttl) for one to take {}",
-                        counted(waiting, "task")
-                    );
-                    deserted_since = Some(Instant::now());
-                }
+                warn!(
+                    "the job is unfinished, and no worker is running; waiting {patience:?} (--ttl) for one"
+                );
+                deserted_since = Some(Instant::now());
             }
-        }
-        if plan.has_workers() {
-            deserted_since = None;
         }
         thread::sleep(POLL_PAUSE);
     }
+}
+
+fn is_over(status: &JobStatus, plan: &Plan) -> bool {
+    plan.halted_by().is_some() || status.finished() == status.total() && plan.open_lists.is_empty()
 }
 
 /// Returns the finished command lines in order. The tasks of a group are one command line.
@@ -134,17 +171,19 @@ fn command_lines(tasks: &[(Vec<u8>, Vec<Task>)]) -> Vec<Finished<'_>> {
             .zip(tasks)
             .filter_map(|(number, task)| Some((number, task.run()?)))
         {
-            let at = run.group.map_or(lines.len(), |group| {
-                *groups.entry(group).or_insert(lines.len())
+            let at = run.group.as_ref().map_or(lines.len(), |group| {
+                *groups.entry(group.id).or_insert(lines.len())
             });
             if at == lines.len() {
                 lines.push(Finished {
                     values: Vec::new(),
                     run,
-                    file: (tasks.len() > 1).then_some(number),
+                    tasks: 0,
+                    file: number,
                 });
             }
             lines[at].values.extend(values(name));
+            lines[at].tasks += 1;
         }
     }
     lines
@@ -172,15 +211,16 @@ fn write_joblog(path: &Path, lines: &[Finished<'_>], plan: &Plan) -> Result<(), 
         .map_err(|error| cannot_write(path, error))
 }
 
-/// Prints and saves the outputs. Returns the number of those that the store does not have.
+/// Prints and saves the outputs. Returns false if the store does not have them all.
 fn fetch_outputs(
     job: &Job,
     outages: &Outages,
     lines: &[Finished<'_>],
     options: &Options,
-) -> Result<usize, Error> {
+) -> Result<bool, Error> {
     let printer = Printer::new(ProgressBar::hidden(), options.tag);
-    let (file, mut missing) = (tempfile::tempfile().map_err(no_room)?, 0);
+    let file = tempfile::tempfile().map_err(no_room)?;
+    let mut missing = 0;
     for (number, line) in (1..).zip(lines) {
         let folder = options
             .results
@@ -206,8 +246,9 @@ fn fetch_outputs(
             continue;
         };
         if let Some(mut folder) = folder {
-            if let Some(file) = line.file {
-                folder = folder.of_file(file, line.run);
+            match line.file {
+                1 => folder.remove_other_files(),
+                file => folder = folder.of_file(file, line.run),
             }
             folder.save(output)?;
             folder.save_number(number)?;
@@ -216,28 +257,28 @@ fn fetch_outputs(
             printer.print(number, &line.values, output)?;
         }
     }
-    Ok(missing)
+    if missing > 0 {
+        error!(
+            "the store does not have the output of {}; it was printed where it ran, and a new job may keep it with a higher \
+             --max-output",
+            counted(missing, "task")
+        );
+    }
+    Ok(missing == 0)
 }
 
 /// Names the failed and the waiting tasks, and returns the exit status.
 fn summarize(name: &str, status: &JobStatus, plan: &Plan) -> ExitCode {
-    let (code, unfinished) = (
-        display::summarize(&status.failed, status.total(), plan),
-        status.total() - status.finished(),
-    );
-    if unfinished == 0 || plan.halted_by().is_some() {
+    let code = display::summarize(&status.failed, status.total(), plan);
+    if is_over(status, plan) {
         return code;
     }
     if status.workers.is_empty() {
-        describe_waiting(&status.waiting)
-            .lines()
-            .for_each(|line| error!("{line}"));
+        let left = describe_waiting(&status.waiting) + &describe_open_lists(plan);
+        left.lines().for_each(|line| error!("{line}"));
         error!("{name} is unfinished; to resume it, run its command again on these machines");
     } else {
-        error!(
-            "{name} has {} left; add --wait to get all results",
-            counted(unfinished, "task")
-        );
+        error!("{name} is still running; add --wait to get all results");
     }
     ExitCode::from(UNFINISHED)
 }

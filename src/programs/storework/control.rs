@@ -5,11 +5,13 @@ use std::process::ExitCode;
 use log::error;
 use serde_json::{Value, json};
 
-use super::display::{HALTED, describe_failed, describe_waiting, escaped, no_such_job, shown};
+use super::display::{
+    HALTED, describe_failed, describe_open_lists, describe_waiting, escaped, no_such_job, shown,
+};
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::client::RingClient;
-use crate::client::work::{Job, JobStatus, Task};
+use crate::client::work::{Job, JobStatus, Plan, Task};
 use crate::programs::cli;
 
 /// The exit status if a job cannot be forgotten, because it has workers.
@@ -22,13 +24,13 @@ pub fn list(store: &RingClient) -> Result<ExitCode, Error> {
 }
 
 pub fn status(job: &Job, name: &str, is_json: bool) -> Result<ExitCode, Error> {
-    let (status, is_halted) = (job.status()?, job.plan()?.halted_by().is_some());
+    let (status, plan) = (job.status()?, job.plan()?);
     if status.total() == 0 && status.workers.is_empty() {
         Ok(no_such_job(name))
     } else if is_json {
-        print(&format!("{:#}\n", as_json(name, &status, is_halted)))
+        print(&format!("{:#}\n", as_json(name, &status, &plan)))
     } else {
-        print(&as_text(name, &status, is_halted))
+        print(&as_text(name, &status, &plan))
     }
 }
 
@@ -55,7 +57,7 @@ pub fn forget(job: &Job, name: &str) -> Result<ExitCode, Error> {
     print(&format!("forgot {}\n", counted(job.forget()?, "task")))
 }
 
-fn as_text(name: &str, status: &JobStatus, is_halted: bool) -> String {
+fn as_text(name: &str, status: &JobStatus, plan: &Plan) -> String {
     let JobStatus {
         workers,
         waiting,
@@ -81,7 +83,8 @@ fn as_text(name: &str, status: &JobStatus, is_halted: bool) -> String {
     }
     text += &describe_failed(failed);
     text += &describe_waiting(waiting);
-    if is_halted {
+    text += &describe_open_lists(plan);
+    if plan.halted_by().is_some() {
         text += &format!("{HALTED}\n");
     } else if !waiting.is_empty() && workers.is_empty() {
         text += "no worker is running; to resume the job, run its command again on the machines that have the names\n";
@@ -89,7 +92,7 @@ fn as_text(name: &str, status: &JobStatus, is_halted: bool) -> String {
     text
 }
 
-fn as_json(name: &str, status: &JobStatus, is_halted: bool) -> Value {
+fn as_json(name: &str, status: &JobStatus, plan: &Plan) -> Value {
     let running =
         |(name, task): &(Vec<u8>, Task)| json!({ "name": escaped(name), "worker": task.session() });
     let waiting =
@@ -105,7 +108,7 @@ fn as_json(name: &str, status: &JobStatus, is_halted: bool) -> Value {
         "failed": status.failed.len(),
         "running": status.running.len(),
         "waiting": status.waiting.len(),
-        "halted": is_halted,
+        "halted": plan.halted_by().is_some(),
         "workers": status.workers,
         "running_tasks": Vec::from_iter(status.running.iter().map(running)),
         "waiting_tasks": Vec::from_iter(status.waiting.iter().map(waiting)),

@@ -111,6 +111,17 @@ pub fn describe_waiting(tasks: &[(Vec<u8>, Task)]) -> String {
     })
 }
 
+/// Returns a line for each worker whose list has not ended.
+pub fn describe_open_lists(plan: &Plan) -> String {
+    let line = |host: &String| {
+        format!(
+            "{} has not listed all its names\n",
+            escaped(host.as_bytes())
+        )
+    };
+    plan.open_lists.values().map(line).collect()
+}
+
 fn describe(
     tasks: &[(Vec<u8>, Task)],
     state: &str,
@@ -135,6 +146,10 @@ pub const HALTED: &str = "--halt has ended the job; to go on, add --retry-failed
 
 /// Names the `failed` tasks among `total`, and returns the exit status.
 pub fn summarize(failed: &[(Vec<u8>, Task)], total: usize, plan: &Plan) -> ExitCode {
+    if plan.halted_by() == Some(Event::Success) {
+        warn!("enough tasks have succeeded, so {HALTED}");
+        return ExitCode::SUCCESS;
+    }
     describe_failed(failed)
         .lines()
         .for_each(|line| error!("{line}"));
@@ -149,7 +164,6 @@ pub fn summarize(failed: &[(Vec<u8>, Task)], total: usize, plan: &Plan) -> ExitC
         warn!("{HALTED}");
     }
     match plan.halted_by() {
-        Some(Event::Success) => ExitCode::SUCCESS,
         Some(Event::Done) | None if failed.is_empty() => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }

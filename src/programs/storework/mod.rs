@@ -91,6 +91,6 @@ fn run(mut options: Options) -> Result<ExitCode, Error> {
             job.retry_failed()?;
         }
         collect::prepare(&options)?;
-        collect::run(&job, name, &options, &Bar::new())
+        collect::run(&job, name, &options, &Bar::new(), 0)
     }
 }

@@ -49,7 +49,7 @@ pub struct Options {
 
     /// Run SCRIPT with sh, instead of a command
     ///
-    /// A placeholder becomes a quoted variable, so any name is safe. The name is also $1.
+    /// A placeholder becomes a quoted variable, so the shell never runs a name. The name is also $1.
     #[arg(long, value_name = "SCRIPT")]
     pub shell: Option<OsString>,
 
@@ -77,7 +77,7 @@ pub struct Options {
 
     /// Give each command up to N names
     ///
-    /// Each name is still completed once. The names of one command share its result.
+    /// Each name is still completed once, so any names may end up together. They share the command's result.
     #[arg(short = 'n', long, value_name = "N", default_value = "1",
         value_parser = clap::value_parser!(u16).range(1..=5000))]
     pub max_args: u16,
@@ -162,11 +162,12 @@ pub struct Options {
 
     /// Queue the failed tasks again; with a command, run them
     ///
-    /// With a command, this applies only to the names on this machine's list. A halted job goes on.
+    /// With a command, this applies only to the names on this machine's list. A halted job goes on. Without a command,
+    /// --wait also stops waiting for the lists that were cut short.
     #[arg(long, help_heading = "Jobs")]
     pub retry_failed: bool,
 
-    /// Go on with a new command, and keep the finished tasks
+    /// Run the failed and waiting tasks with a new command
     #[arg(long, help_heading = "Jobs")]
     pub change_command: bool,
 
@@ -189,8 +190,8 @@ pub struct Options {
     /// Command to run; the name replaces {}, or else comes last
     ///
     /// {.} is the name without its extension, {/} its last component, {//} its directory, and {/.} the last component
-    /// without its extension. With --colsep, -n or :::, {1} is the first value, {-1} the last, and {1.} and the like
-    /// are their parts. No shell is involved.
+    /// without its extension. With --colsep or :::, {1} is the first value, {-1} the last, and {1.} and the like are
+    /// their parts. No shell is involved.
     ///
     /// The command has no input and no terminal, and its output is printed when it has ended. The variable
     /// THRIFTY_TASK_TOKEN gives it a fencing token, which grows with each attempt at the same name.

@@ -63,18 +63,14 @@ impl Placeholder {
         })
     }
 
-    /// Returns the values that this placeholder stands for. A column that a name lacks is empty.
-    pub fn select<'a>(&self, values: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    /// Returns the values that this placeholder stands for, or `None` if its column is missing.
+    pub fn select<'a>(&self, values: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
         let position = match self.column {
-            None => return values.to_vec(),
-            Some(column @ 1..) => Some(column as usize - 1),
-            Some(column) => values.len().checked_add_signed(column),
+            None => return Some(values.to_vec()),
+            Some(column @ 1..) => column as usize - 1,
+            Some(column) => values.len().checked_add_signed(column)?,
         };
-        vec![
-            position
-                .and_then(|position| values.get(position).copied())
-                .unwrap_or_default(),
-        ]
+        Some(vec![values.get(position)?])
     }
 }
 

@@ -70,10 +70,26 @@ impl Folder {
         Folder(path)
     }
 
-    /// Returns the directory for the `number`th of several different files with these values.
+    /// Returns the directory for the second or a later one of several different files with these values.
     pub fn of_file(&self, number: usize, run: &Run) -> Folder {
         let name = format!("{number}-{}", Session::host_of(&run.session));
         Folder(self.0.join(OsString::from_vec(component(name.as_bytes()))))
+    }
+
+    /// Removes what an earlier collection has saved for other files with these values, since they may have gone.
+    pub fn remove_other_files(&self) {
+        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name
+                .split_once('-')
+                .is_some_and(|(number, _)| number.parse::<usize>().is_ok())
+            {
+                for file in ["stdout", "stderr", "seq"] {
+                    let _ = fs::remove_file(entry.path().join(file));
+                }
+                let _ = fs::remove_dir(entry.path());
+            }
+        }
     }
 
     pub fn save(&self, output: Captured<'_>) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! Finds out how a shell would take text at each place of a script, so that a name can be put there safely.
 //!
-//! A mistake here cannot make a name run as code. Names reach the script as variables, unless they are plain.
+//! A name that is not plain reaches the script as a variable, so this shell never runs it. The scan also finds the
+//! places where the script seems to build code for another program, as in `ssh host "cat {}"`.
 
 /// The surroundings of one byte of a script.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -9,23 +10,23 @@ pub enum Context {
     Bare,
     /// Between two of these quotes, with nothing that looks like code.
     Quoted(u8),
-    /// In text that another program may interpret: a longer string, a here-document, or arithmetic.
+    /// In text that may be interpreted or ignored: a longer string, a here-document, arithmetic, or a comment.
     Text,
 }
 
 pub struct Script {
     /// The context of each byte.
     pub contexts: Vec<Context>,
-    /// True if the script uses `$1`, `$@` or `$*`.
+    /// True if the script uses a parameter such as `$1` or `$@`.
     pub uses_parameters: bool,
 }
 
 impl Script {
     pub fn scan(script: &[u8]) -> Script {
         // The positions of the quotes and parentheses that are open.
-        let (mut open, mut at) = (Vec::<usize>::new(), 0);
-        let (mut contexts, mut uses_parameters, mut has_document) =
-            (vec![None; script.len()], false, false);
+        let mut open = Vec::<usize>::new();
+        let mut contexts = vec![None; script.len()];
+        let (mut at, mut uses_parameters, mut has_document) = (0, false, false);
         while at < script.len() {
             let (rest, opener) = (&script[at..], open.last().map(|start| script[*start]));
             match (opener, rest) {
@@ -35,7 +36,7 @@ impl Script {
                     let start = open.pop().expect("something is open");
                     let context = enclosed(&script[start..at]);
                     let is_arithmetic = script[start..].starts_with(b"((");
-                    for inner in contexts[start..at]
+                    for inner in contexts[start..=at]
                         .iter_mut()
                         .filter(|inner| inner.is_none() || is_arithmetic)
                     {
@@ -43,35 +44,71 @@ impl Script {
                     }
                 }
                 (Some(b'\''), _) => (),
-                (_, [b'\\', ..]) => at += 1,
+                (_, [b'\\', escaped, ..]) => {
+                    at += 1;
+                    if is_separator(escaped) && *escaped != b'\n' {
+                        contexts[at] = Some(Context::Text);
+                    }
+                }
                 (_, [b'$', b'(', ..]) => {
                     at += 1;
                     open.push(at);
                 }
-                (_, [b'$', b'1' | b'@' | b'*', ..] | [b'$', b'{', b'1' | b'@' | b'*', ..]) => {
-                    uses_parameters = true
-                }
+                (_, [b'$', ..]) => uses_parameters |= starts_with_parameter(rest),
                 (Some(b'"'), _) => (),
                 (_, [b'\'' | b'"' | b'(', ..]) => open.push(at),
                 (_, [b'#', ..]) if starts_word(&script[..at]) => {
                     let length = rest.iter().take_while(|byte| **byte != b'\n').count();
+                    contexts[at..at + length].fill(Some(Context::Text));
                     at += length - 1;
                 }
                 (_, [b'<', b'<', ..]) => has_document = true,
                 (_, [b'\n', ..]) if has_document => {
-                    contexts[at..].fill(Some(Context::Text));
+                    contexts[at + 1..].fill(Some(Context::Text));
+                    uses_parameters |=
+                        (0..rest.len()).any(|start| starts_with_parameter(&rest[start..]));
                     break;
                 }
                 _ => (),
             }
             at += 1;
         }
-        Script {
-            contexts: contexts
+        let mut contexts = Vec::from_iter(
+            contexts
                 .into_iter()
-                .map(|context| context.unwrap_or(Context::Bare))
-                .collect(),
+                .map(|context| context.unwrap_or(Context::Bare)),
+        );
+        spread_text_over_words(script, &mut contexts);
+        Script {
+            contexts,
             uses_parameters,
+        }
+    }
+
+    /// Returns true if the word at the position `at` of the scanned `script` is an argument, and not a command.
+    pub fn is_argument(&self, script: &[u8], at: usize) -> bool {
+        let before = script[..at].trim_ascii_end();
+        let follows_command = match before.last() {
+            Some(b';' | b'&' | b'|' | b'(') => self.contexts[before.len() - 1] != Context::Bare,
+            last => last.is_some(),
+        };
+        follows_command && self.contexts[at] == Context::Bare
+    }
+}
+
+fn starts_with_parameter(text: &[u8]) -> bool {
+    matches!(text, [b'$', b'{', first, ..] | [b'$', first, ..] if matches!(first, b'1'..=b'9' | b'@' | b'*'))
+}
+
+/// Makes all of a word text if a part of it is, as in `sh -c 'cat '{}`.
+fn spread_text_over_words(script: &[u8], contexts: &mut [Context]) {
+    let mut start = 0;
+    for end in 0..=script.len() {
+        if end == script.len() || contexts[end] == Context::Bare && is_separator(&script[end]) {
+            if contexts[start..end].contains(&Context::Text) {
+                contexts[start..end].fill(Context::Text);
+            }
+            start = end + 1;
         }
     }
 }
@@ -90,7 +127,13 @@ fn enclosed(part: &[u8]) -> Context {
     match part {
         [b'(', b'(', ..] => Context::Text,
         [b'(', ..] => Context::Bare,
-        [quote, text @ ..] if !text.iter().any(is_separator) => Context::Quoted(*quote),
+        // Double quotes often hold a path with variables. Single quotes with more than a placeholder hold code.
+        [b'"', text @ ..] if !text.iter().any(is_separator) => Context::Quoted(b'"'),
+        [b'\'', b'{', inside @ .., b'}']
+            if inside.iter().all(|byte| b"-./0123456789".contains(byte)) =>
+        {
+            Context::Quoted(b'\'')
+        }
         _ => Context::Text,
     }
 }
@@ -103,20 +146,23 @@ mod tests {
     #[test]
     fn the_context_follows_quotes_substitutions_and_comments() {
         for (script, context) in [
-            ("cat X | wc", Bare),
-            ("cat \"$HOME/X.gz\"", Quoted(b'"')),
-            ("cat 'X'", Quoted(b'\'')),
-            ("echo \"it's $(basename X)\"", Bare),
-            ("echo \"$(basename \"X\") done\"", Quoted(b'"')),
-            ("echo \\' X", Bare),
-            ("# don't\ncase a in a) cat X;; esac", Bare),
-            ("sh -c 'cat X'", Text),
-            ("echo \"`cat X`\"", Text),
-            ("echo $((X + 1))", Text),
-            ("sh <<END\ncat X\nEND", Text),
-            ("cat <<END X\nEND", Bare),
+            ("cat {} | wc", Bare),
+            ("cat \"$HOME/{}.gz\"", Quoted(b'"')),
+            ("cat '{}'", Quoted(b'\'')),
+            ("echo \"it's $(basename {})\"", Bare),
+            ("echo \"$(basename \"{}\") done\"", Quoted(b'"')),
+            ("echo \\' {}", Bare),
+            ("# don't\ncase a in a) cat {};; esac", Bare),
+            ("sh -c 'cat {}'", Text),
+            ("sh -c 'cat '{}", Text),
+            ("sh -c cat\\ {}", Text),
+            ("sed 's/a/{}/'", Text),
+            ("echo \"`cat {}`\"", Text),
+            ("echo $(({} + 1))", Text),
+            ("sh <<END\ncat {}\nEND", Text),
+            ("cat <<END {}\nEND", Bare),
         ] {
-            let at = script.find('X').unwrap();
+            let at = script.find("{}").unwrap();
             assert_eq!(
                 Script::scan(script.as_bytes()).contexts[at],
                 context,
@@ -130,6 +176,7 @@ mod tests {
         for (script, is_used) in [
             ("cat \"$1\"", true),
             ("cat ${1%.gz}", true),
+            ("cat <<END\n$2\nEND", true),
             ("awk '{print $1}'", false),
         ] {
             assert_eq!(

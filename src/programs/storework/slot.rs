@@ -75,8 +75,10 @@ pub struct ProcessSlot<'a> {
     open_files: Option<u64>,
     /// The runner of the latest task. A slot starts a runner only when it has a task.
     runner: Option<RunnerProcess>,
-    /// The parts of the runner's file that are the latest task's output: an offset, stdout and stderr.
-    output: [u64; 3],
+    /// The bytes of the latest task's stdout and stderr in the runner's file.
+    sizes: [u64; 2],
+    /// True if the latest task will run again, so that its stdout is of no use.
+    skips_stdout: bool,
     /// Why the program could not be executed, if that has ended the worker.
     pub start_error: Option<Errno>,
 }
@@ -94,7 +96,8 @@ impl<'a> ProcessSlot<'a> {
             printer,
             open_files,
             runner: None,
-            output: [0; 3],
+            sizes: [0; 2],
+            skips_stdout: false,
             start_error: None,
         }
     }
@@ -114,7 +117,10 @@ impl<'a> ProcessSlot<'a> {
                 signal,
                 reason: format!("killed by signal {signal}"),
             },
-            Ending::TimedOut => Failure::without_status("timed out (--time-limit)".into()),
+            Ending::TimedOut => Failure {
+                signal: Signal::SIGTERM as u8,
+                ..Failure::without_status("timed out (--time-limit)".into())
+            },
             Ending::NotStarted(error) => {
                 let program = self
                     .options
@@ -139,7 +145,7 @@ impl<'a> ProcessSlot<'a> {
 
 impl Slot for ProcessSlot<'_> {
     fn run(&mut self, attempt: &Attempt<'_>) -> Result<Outcome, Error> {
-        self.output = [0; 3];
+        (self.sizes, self.skips_stdout) = ([0; 2], false);
         let words = match self.template.expand(&values_of(attempt)) {
             Ok(words) => words,
             Err(reason) => return Ok(Outcome::Failed(Failure::without_status(reason))),
@@ -156,8 +162,9 @@ impl Slot for ProcessSlot<'_> {
             grace: Session::grace(self.options.ttl),
         };
         let report = runner.run(launch, attempt.session);
-        let ([stdout, stderr], name) = (report.sizes, || shown(&attempt.names.join(&0)));
-        (runner.has_retired, self.output) = (report.is_last, [0, stdout, stderr]);
+        runner.has_retired = report.is_last;
+        self.sizes = report.sizes;
+        let name = || shown(&attempt.names.join(&0));
         if report.has_open_output {
             warn!(
                 "the task {} has left a process in the background, whose further output is discarded",
@@ -168,7 +175,7 @@ impl Slot for ProcessSlot<'_> {
         if let Outcome::Failed(failure) = &mut outcome {
             if !attempt.is_last {
                 warn!("the task {} will run again: {}", name(), failure.reason);
-                self.output = [stdout, 0, stderr];
+                self.skips_stdout = true;
             }
             failure.reason += &runner.explanation(report.sizes);
         }
@@ -177,11 +184,12 @@ impl Slot for ProcessSlot<'_> {
     }
 
     fn output(&self) -> Option<Captured<'_>> {
-        let [start, stdout, stderr] = self.output;
+        let [stdout, stderr] = self.sizes;
+        let start = if self.skips_stdout { stdout } else { 0 };
         Some(Captured {
             file: &self.runner.as_ref()?.output,
             start,
-            stdout,
+            stdout: stdout - start,
             stderr,
         })
     }

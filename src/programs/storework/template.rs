@@ -13,7 +13,7 @@ use super::placeholder::Placeholder;
 use super::script::{Context, Script, starts_word};
 use crate::client::work::Command;
 
-const OF_GNU_PARALLEL: [&str; 2] = ["{#}", "{%}"];
+const OF_GNU_PARALLEL: [&str; 5] = ["{#}", "{%}", "{..}", "{+/}", "{= "];
 
 /// These only serve to catch mistakes.
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "dash", "fish", "ksh", "mksh", "zsh"];
@@ -44,17 +44,22 @@ impl Template {
                 .iter()
                 .map(|word| parse(word.as_bytes().into())),
         );
-        let lacks_name = words.iter().all(|word| word.placeholders.is_empty());
+        let mut lacks_name = words.iter().all(|word| word.placeholders.is_empty());
         if !command.is_script {
-            words.extend(lacks_name.then(|| parse(b"{}".into())));
+            if lacks_name {
+                words.push(parse(b"{}".into()));
+            }
             return Template {
                 words,
                 contexts: None,
             };
         }
         let mut script = words.pop().map(|word| word.bytes).unwrap_or_default();
-        if lacks_name && !Script::scan(&script).uses_parameters {
-            script = [script.trim_ascii_end(), b" {}"].concat();
+        lacks_name &= !Script::scan(&script).uses_parameters;
+        // After `;` the name would be a command, and after `#` it would be lost. `check` refuses such a script.
+        let longer = [script.trim_ascii_end(), b" {}"].concat();
+        if lacks_name && Script::scan(&longer).is_argument(&longer, longer.len() - "{}".len()) {
+            script = longer;
         }
         Template {
             contexts: Some(Script::scan(&script).contexts),
@@ -64,6 +69,14 @@ impl Template {
 
     /// Fails if the command would succeed without ever seeing its name.
     pub fn check(&self) -> Result<(), String> {
+        if let (Some(_), [script]) = (&self.contexts, &self.words[..])
+            && script.placeholders.is_empty()
+            && !Script::scan(&script.bytes).uses_parameters
+        {
+            return Err(
+                "the name cannot go at the end of this script; put {} where it belongs".into(),
+            );
+        }
         let has = |word: &Word, text: &str| {
             String::from_utf8_lossy(&word.bytes)
                 .replace("${", "$")
@@ -75,6 +88,13 @@ impl Template {
                     "{unknown} has no meaning for storework, and is passed to the command as it is"
                 );
             }
+        }
+        if self
+            .words
+            .iter()
+            .any(|word| word.bytes == b"{1}" && word.placeholders.is_empty())
+        {
+            warn!("{{1}} needs --colsep or :::, and is passed to the command as it is");
         }
         if let Some([script, name]) = self.script_position().map(|at| &self.words[at..])
             && name.bytes == b"{}"
@@ -140,31 +160,33 @@ impl Template {
     }
 
     fn arguments(&self, values: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
-        let (mut arguments, mut takes_options, script) = (Vec::new(), true, self.script_position());
+        let script = self.script_position();
+        let mut arguments = Vec::new();
         for (at, word) in self.words.iter().enumerate() {
+            // An earlier `--` may belong to a wrapper such as `nice`.
+            let takes_options = at == 0 || self.words[at - 1].bytes != b"--";
             match &word.placeholders[..] {
                 [only] if only.place.len() == word.bytes.len() && script != Some(at) => {
-                    arguments.extend(texts(only, values, takes_options));
+                    arguments.extend(texts(only, values, takes_options)?);
                 }
                 _ => arguments.push(word.replace(|placeholder| {
                     let texts = texts(
                         placeholder,
                         values,
                         takes_options && placeholder.place.start == 0,
-                    );
+                    )?;
                     match &texts[..] {
                         [text] if is_plain(text) => Ok(text.clone()),
                         [_] => Err(format!(
                             "this name is not safe within a longer argument; {USE_SHELL}"
                         )),
                         _ => Err(
-                            "several values cannot be a part of one argument; use {1}, or --shell"
+                            "several values cannot be a part of one argument; use --shell, or select a column with {1}"
                                 .into(),
                         ),
                     }
                 })?),
             }
-            takes_options &= word.bytes != b"--";
         }
         Ok(arguments)
     }
@@ -190,7 +212,7 @@ impl Template {
                 placeholder,
                 values,
                 starts_word(before) && !before.ends_with(b" -- "),
-            );
+            )?;
             match context {
                 Context::Bare => {
                     Ok(Vec::from_iter(texts.into_iter().map(&mut word_for)).join(&b' '))
@@ -200,7 +222,7 @@ impl Template {
                 }
                 Context::Text if texts.iter().all(|text| is_plain(text)) => Ok(texts.join(&b' ')),
                 Context::Text => Err(
-                    "this name is not safe within a longer string; put {} outside the quotes"
+                    "this name is not safe within a longer string; make {} a word of its own"
                         .into(),
                 ),
             }
@@ -240,7 +262,11 @@ impl Word {
 }
 
 /// Returns the texts that replace a placeholder. Where a program expects options, the file `-rf` becomes `./-rf`.
-fn texts(placeholder: &Placeholder, values: &[&[u8]], expects_options: bool) -> Vec<Vec<u8>> {
+fn texts(
+    placeholder: &Placeholder,
+    values: &[&[u8]],
+    expects_options: bool,
+) -> Result<Vec<Vec<u8>>, String> {
     let text = |value: &[u8]| {
         let part = (placeholder.part)(value);
         if expects_options
@@ -253,7 +279,10 @@ fn texts(placeholder: &Placeholder, values: &[&[u8]], expects_options: bool) -> 
         }
         part.to_vec()
     };
-    placeholder.select(values).into_iter().map(text).collect()
+    let selected = placeholder
+        .select(values)
+        .ok_or("the name has too few columns for the command")?;
+    Ok(selected.into_iter().map(text).collect())
 }
 
 /// Returns true if a text is neither syntax nor an option, in shells and similar languages.
@@ -335,10 +364,11 @@ mod tests {
     fn numbers_select_among_several_values() {
         assert_eq!(expand("cp", "a b|c").unwrap(), "cp|a b|c");
         assert_eq!(
-            expand("{2}|{1.}.x|{-1/}|{3}|{0}|${1}", "a.gz|b/c").unwrap(),
-            "b/c|a.x|c||{0}|${1}"
+            expand("{2}|{1.}.x|{-1/}|{0}|${1}", "a.gz|b/c").unwrap(),
+            "b/c|a.x|c|{0}|${1}"
         );
         assert_eq!(expand("cp|{}.x", "a|b"), None);
+        assert_eq!(expand("rm|-r|out/{3}", "a|b"), None);
     }
 
     #[test]
@@ -346,6 +376,9 @@ mod tests {
         assert_eq!(expand("sh|-c|gzip $1", "a"), None);
         assert_eq!(expand("sh|-c|gzip ${1}|{}", "a"), None);
         assert_eq!(expand("sh|-c|gzip $0", "a").unwrap(), "sh|-c|gzip $0|a");
+        for script in ["", "date;", "date &&", "date # now", "cat <<END\ntext\nEND"] {
+            assert!(template(&[script], true).check().is_err(), "{script}");
+        }
     }
 
     #[test]

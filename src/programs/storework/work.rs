@@ -36,6 +36,12 @@ const QUIET_TIME: Duration = Duration::from_millis(500);
 
 const REDRAW_PAUSE: Duration = Duration::from_millis(100);
 
+/// How a worker has ended, unless the store or this machine has failed.
+enum End {
+    Worked(Plan),
+    CannotExecute(Errno),
+}
+
 /// Runs a worker. `words` is the command unless there is a script, and `lists` starts with `:::` unless it is empty.
 pub fn run(
     job: Job,
@@ -58,6 +64,14 @@ pub fn run(
     template.check().map_err(Error::Usage)?;
     // One machine may take its names from `:::`, and another from stdin.
     command.has_columns = template.has_columns();
+    if command.has_columns && command.group > 1 {
+        return Err(Error::Usage(
+            "with -n, any names may end up together, so {1} has no meaning; put them on one line, and use --colsep".into(),
+        ));
+    }
+    if command.group > 1 {
+        template.expand(&[b"one", b"other"]).map_err(Error::Usage)?;
+    }
     let list = List::open(options, lists)?;
     collect::prepare(options)?;
     adopt(&job, name, &command, options)?;
@@ -71,7 +85,7 @@ pub fn run(
         halt: options.halt,
         ttl: options.ttl,
         retries: options.retries,
-        resets_failed: options.retry_failed,
+        resets_failed: options.retry_failed || options.change_command,
         max_output: options.max_output as u64,
         max_outage: options.max_outage,
         follows_progress: bar.is_visible() && !is_typed && !options.dry_run,
@@ -85,12 +99,13 @@ pub fn run(
     }
     warn_about_dead_workers(worker.job());
     let plan = match work(&worker, list, &template, &bar, options)? {
-        Ok(plan) => plan,
-        Err(status) => return Ok(status),
+        End::Worked(plan) => plan,
+        End::CannotExecute(Errno::ENOENT) => return Ok(ExitCode::from(127)),
+        End::CannotExecute(_) => return Ok(ExitCode::from(126)),
     };
-    mention_skipped(&worker, name);
+    mention_skipped(&worker, name, options);
     if options.collects() {
-        return collect::run(worker.job(), name, options, &bar);
+        return collect::run(worker.job(), name, options, &bar, worker.progress().listed);
     }
     let (progress, failures) = (worker.progress(), worker.failures());
     if progress.from_earlier_runs == 0
@@ -121,7 +136,7 @@ fn adopt(job: &Job, name: &str, command: &Command, options: &Options) -> Result<
         ),
         Adoption::Used(other, count) => format!(
             "the job {name} has finished {} with another command: {}\nto run all tasks again, use --forget or another \
-             job name; to keep the finished ones, add --change-command",
+             job name; to keep those that have succeeded, add --change-command",
             counted(count, "task"),
             describe(&other)
         ),
@@ -173,14 +188,14 @@ fn dry_run(
     Ok(status)
 }
 
-/// Runs the tasks of the list. The inner error is the exit status if the program cannot be executed.
+/// Runs the tasks of the list.
 fn work(
     worker: &Arc<Worker>,
     list: List,
     template: &Template,
     bar: &Bar,
     options: &Options,
-) -> Result<Result<Plan, ExitCode>, Error> {
+) -> Result<End, Error> {
     let mut printer = Printer::new(bar.0.clone(), options.tag);
     if options.keep_order {
         printer.keep_order()?;
@@ -230,13 +245,12 @@ fn work(
     match (result, start_error) {
         (Err(error), Some(cause)) => {
             error!("{error}");
-            Ok(Err(ExitCode::from(if cause == Errno::ENOENT {
-                127
-            } else {
-                126
-            })))
+            Ok(End::CannotExecute(cause))
         }
-        (result, _) => result.and_then(|plan| released.map(|()| Ok(plan))),
+        (result, _) => {
+            let plan = result?;
+            released.map(|()| End::Worked(plan))
+        }
     }
 }
 
@@ -274,17 +288,20 @@ fn stop_if_interrupted(
 }
 
 /// Explains why a worker has run fewer tasks than its list has.
-fn mention_skipped(worker: &Worker, job: &str) {
+fn mention_skipped(worker: &Worker, job: &str, options: &Options) {
     let progress = worker.progress();
     let (tasks, skipped) = (counted(progress.listed, "task"), progress.from_earlier_runs);
     if progress.listed == 0 && progress.is_closed {
         warn!("the list has no names");
-    } else if skipped > 0 && skipped == progress.listed {
+    } else if skipped > 0 && skipped == progress.listed && progress.failed == 0 {
         warn!(
             "nothing to do: {job} has finished the {tasks} before; to start over, use --forget or another job name"
         );
     } else if skipped > 0 {
         warn!("skipped {skipped} of {tasks}, which {job} had finished before");
+    }
+    if skipped > 0 && options.keep_order && !options.output {
+        warn!("--output prints the output of the earlier runs too");
     }
 }
 
