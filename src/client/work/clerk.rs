@@ -1,8 +1,8 @@
 //! `Clerk`: claims tasks for the slots of one session, records their results, and watches the other workers.
 //!
 //! It works in *rounds*. A round reads the records of all reports and of the next tasks, and writes them in one batch.
-//! A slot normally waits for the round that records its result. While tasks are quicker than that, the clerk claims
-//! some in advance, so that the slots do not wait and the batches grow.
+//! A slot normally waits for the round that records its result. While tasks are quick, the clerk claims some
+//! in advance, so that the slots do not wait and the batches grow.
 
 use std::mem::{replace, take};
 use std::time::Duration;
@@ -21,15 +21,18 @@ use super::session::Session;
 use crate::base::error::Error;
 use crate::sys::{Instant, Mutex};
 
-/// A command is quick if it succeeds within this time. It is also the longest pause between rounds of quick commands.
-const QUICK: Duration = Duration::from_millis(20);
+/// A command is quick if it succeeds within this time.
+const QUICK: Duration = Duration::from_millis(50);
+
+/// The longest pause between two rounds. A crash repeats the quick commands of this time.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
 
 /// How many assignments are claimed in advance for each quick result of a round, and at most.
-const SPARES_PER_RESULT: usize = 4;
-const MAX_SPARES: usize = 256;
+const SPARES_PER_RESULT: usize = 3;
+const MAX_SPARES: usize = 512;
 
 /// The spares are given back after this time without a quick result, because other machines could run them.
-const SPARE_TIME: Duration = Duration::from_millis(200);
+const SPARE_TIME: Duration = Duration::from_millis(300);
 
 /// The most records that a round reads in addition, after it has found the queue out of date.
 const MAX_READ_AHEAD: usize = 4_096;
@@ -146,12 +149,7 @@ impl<'a> Clerk<'a> {
             {
                 self.session.end();
             } else if !is_behind && self.unrecorded.is_empty() {
-                let has_spares = load.busy + load.ready + assigned > self.slots;
-                desk.rest(if has_spares {
-                    QUICK
-                } else {
-                    next_poll.saturating_duration_since(Instant::now())
-                });
+                desk.rest(ROUND_PAUSE.min(next_poll.saturating_duration_since(Instant::now())));
             }
         }
         Ok(())

@@ -147,7 +147,7 @@ impl Lister {
             _ if self.has_better_peer(task, item) => return Standing::Elsewhere,
             State::Abandoned(_) => Priority::Urgent,
             State::Waiting if task.failures > 0 => Priority::Retry(task.failures),
-            State::Waiting if self.peers(task).next().is_none() => Priority::Urgent,
+            State::Waiting if self.is_alone(task) => Priority::Urgent,
             State::Waiting if self.is_owner(task, item.name) => Priority::Own,
             State::Waiting => Priority::Foreign(draw(item.name, !self.worker)),
         })
@@ -251,6 +251,11 @@ impl Lister {
             listing.worker != self.worker && self.plan.is_alive(listing.worker)
         };
         task.listings.iter().filter(is_peer)
+    }
+
+    /// Returns true if no other running worker has listed the task.
+    pub fn is_alone(&self, task: &Task) -> bool {
+        self.peers(task).next().is_none()
     }
 
     fn is_owner(&self, task: &Task, name: &[u8]) -> bool {

@@ -111,11 +111,7 @@ impl Worker {
             let read = Vec::from_iter(records.drain(..count));
             let list = |at: usize, record: &mut Record| {
                 let (standing, task) = self.list(&lister, record, &examined[at]);
-                (
-                    standing,
-                    task.session()
-                        .is_some_and(|id| !lister.plan.sessions.contains_key(id)),
-                )
+                (standing, lister.is_alone(task))
             };
             let listed =
                 outages.retry(|| job.change_all(&names_of(&examined), read.clone(), list))?;

@@ -1,8 +1,9 @@
-//! `Inheritance`: gives a command the signal settings and streams with which this process was started.
+//! `Inheritance`: gives a command the signal settings, variables and streams with which this process was started.
 
-use std::ffi::OsString;
-use std::io;
+use std::ffi::{CString, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{env, io};
 
 use nix::sys::signal::{SigSet, Signal};
 
@@ -25,11 +26,17 @@ ctor::declarative::ctor! {
 pub struct Inheritance {
     blocked: SigSet,
     ignored: SigSet,
+    /// Each as `NAME=VALUE`. Collecting them after each fork would take longer than the fork.
+    variables: Vec<CString>,
 }
 
 impl Inheritance {
     pub fn record() -> io::Result<Inheritance> {
+        let variable = |(name, value): (OsString, OsString)| {
+            CString::new([name.as_bytes(), value.as_bytes()].join(&b'='))
+        };
         Ok(Inheritance {
+            variables: env::vars_os().map(variable).collect::<Result<_, _>>()?,
             blocked: SigSet::thread_get_mask()?,
             ignored: cli::own_signals("SigIgn:"),
         })
@@ -50,34 +57,37 @@ impl Inheritance {
         cli::keep_streams_closed();
         // This call only fails for an unknown operation.
         let _ = self.blocked.thread_set_mask();
-        let Err(error) = replace_process(words, variable, token);
+        let Err(error) = replace_process(words, &self.variables, variable, token);
         error
     }
 }
 
 /// Avoids the standard library's `exec`, which would always give SIGPIPE its default action.
 #[cfg(target_os = "linux")]
-fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<!> {
-    use std::ffi::CString;
-    use std::os::unix::ffi::OsStrExt;
-
+fn replace_process(
+    words: &[OsString],
+    inherited: &[CString],
+    variable: &str,
+    token: i64,
+) -> io::Result<!> {
     if !WAS_SIGPIPE_IGNORED.load(Relaxed) {
         // A signal that has a handler gets its default action in the new program.
         signal_hook::flag::register(signal_hook::consts::SIGPIPE, std::sync::Arc::default())?;
     }
-    let mut variables = vec![CString::new(format!("{variable}={token}"))?];
-    for (name, value) in std::env::vars_os().filter(|(name, _)| name != variable) {
-        variables.push(CString::new(
-            [name.as_bytes(), value.as_bytes()].join(&b'='),
-        )?);
-    }
+    let own = CString::new(format!("{variable}={token}"))?;
+    let is_other = |other: &&CString| {
+        !other
+            .as_bytes()
+            .starts_with(&own.as_bytes()[..=variable.len()])
+    };
+    let variables = Vec::from_iter(inherited.iter().filter(is_other).chain([&own]));
     let words = words.iter().map(|word| CString::new(word.as_bytes()));
     let words: Vec<CString> = words.collect::<Result<_, _>>()?;
     nix::unistd::execvpe(&words[0], &words, &variables).map_err(io::Error::from)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn replace_process(words: &[OsString], variable: &str, token: i64) -> io::Result<!> {
+fn replace_process(words: &[OsString], _: &[CString], variable: &str, token: i64) -> io::Result<!> {
     use std::os::unix::process::CommandExt;
 
     let mut command = std::process::Command::new(&words[0]);

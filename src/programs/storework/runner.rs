@@ -290,6 +290,11 @@ impl Runner {
         // After a failure no file is ready, and the caller asks again.
         let _ = poll(&mut polled, PollTimeout::from(TICK.as_millis() as u16));
         let is_ready = Vec::from_iter(polled.iter().map(|file| file.any() == Some(true)));
+        let has_input = |file: &PollFd<'_>| {
+            file.revents()
+                .is_some_and(|events| events.contains(PollFlags::POLLIN))
+        };
+        let has_input = Vec::from_iter(polled.iter().map(has_input));
         if is_ready[0]
             && let Order::Deadline(time) = Order::receive(&self.worker)?
         {
@@ -299,12 +304,15 @@ impl Runner {
             task.reap();
         }
         let open = (0..2).filter(|stream| task.pipes[*stream].is_some());
-        for (stream, is_ready) in Vec::from_iter(open).into_iter().zip(&is_ready[2..]) {
-            if *is_ready && let Some(pipe) = &mut task.pipes[stream] {
-                match save(pipe, &self.files[stream])? {
-                    0 => task.pipes[stream] = None,
-                    length => self.sizes[stream] += length as u64,
-                }
+        for (at, stream) in (2..).zip(Vec::from_iter(open)) {
+            let length = match &mut task.pipes[stream] {
+                Some(pipe) if has_input[at] => save(pipe, &self.files[stream])?,
+                // Reading the end of a pipe would touch the pages of a buffer, which each fork makes expensive again.
+                _ => 0,
+            };
+            self.sizes[stream] += length as u64;
+            if is_ready[at] && length == 0 {
+                task.pipes[stream] = None;
             }
         }
         Ok(())
@@ -327,6 +335,7 @@ impl Running {
 }
 
 /// Appends what a pipe holds to a file, and returns the number of bytes.
+#[inline(never)] // The buffer would otherwise enlarge the frame of the caller, which runs for every task.
 fn save(pipe: &mut PipeReader, mut file: &File) -> io::Result<usize> {
     let mut buffer = [0; PIPE_BYTES];
     let length = pipe.read(&mut buffer)?;

@@ -259,7 +259,8 @@ fn quick_tasks_that_are_claimed_in_advance_survive_the_death_of_a_worker_and_of_
         sleep(up_to(100));
         cluster.kill(any(&NODES));
         wait_for_exits(&[survivor]);
-        assert!(workers.check_exclusion() <= 400 + 20 * SLOTS);
+        // The results of one pause between rounds, and of one round, are not recorded yet.
+        assert!(workers.check_exclusion() <= 400 + 30 * SLOTS);
     });
 }
 
