@@ -12,7 +12,8 @@ use crate::common::{SOON, command_path, eventually};
 /// Gives each host its part of the files. The copies have different times, and each host has its own `log`.
 const FILES: &str = r#"mkdir all 0 1 2; cd all
     for n in $(seq 10 49); do seq $n $((n * 500)) >$n; done
-    for name in "it's \"x\"" "$(printf 'two\nlines')" -n "$(printf '\377')" '$(touch code)'; do echo "$name" >"./$name"; done
+    for name in "it's \"x\"" "$(printf 'two\nlines')" -n "$(printf '\377')" '$(touch code)'
+    do echo "$name" >"./$name"; done
     cp -- [!4]* ../0; cp -- [!14]* ../1; cp -- [34]* ../2; cd ..; touch -d 2001-01-01 1/*
     for host in 0 2; do echo $host >$host/log; done"#;
 

@@ -331,7 +331,8 @@ impl<'a> Clerk<'a> {
             && !replace(&mut self.has_reported_loss, true)
         {
             warn!(
-                "records of this job are gone from the store, so finished tasks may run again and --status may miss some"
+                "records of this job are gone from the store, so finished tasks may run again and results may be \
+                 missing"
             );
         }
     }

@@ -41,6 +41,9 @@ pub struct Job {
     pub outputs: Outputs,
 }
 
+/// A name, and a task for each different file that it stands for.
+pub type NamedTasks = (Vec<u8>, Vec<Task>);
+
 /// A record as it was read.
 #[derive(Clone)]
 pub(super) struct Stored {
@@ -149,7 +152,7 @@ impl Job {
     }
 
     /// Returns each name with its tasks, in the order of the lists. The list of an earlier worker comes first.
-    pub fn tasks(&self) -> Result<Vec<(Vec<u8>, Vec<Task>)>, Error> {
+    pub fn tasks(&self) -> Result<Vec<NamedTasks>, Error> {
         let mut records = Vec::new();
         self.for_each_record(|name, record| records.push((name.to_vec(), record)))?;
         records.sort_by_key(|(_, record)| record.order);

@@ -39,7 +39,7 @@ mod slot;
 mod worker;
 
 pub use self::backlog::Progress;
-pub use self::job::{Adoption, Job, JobStatus};
+pub use self::job::{Adoption, Job, JobStatus, NamedTasks};
 pub use self::outages::Outages;
 pub use self::output::Captured;
 pub use self::plan::{Command, Event, Halt, Plan};

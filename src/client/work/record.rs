@@ -302,7 +302,8 @@ mod tests {
             r#""output":{"stdout":1,"stderr":0,"kept":"nowhere"}}},"listings":[]},"#,
             r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
             r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
-            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"group":{"id":8,"size":2},"altered":9}},"failures":1,"#,
+            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"#,
+            r#""group":{"id":8,"size":2},"altered":9}},"failures":1,"#,
             r#""file":{"stamp":1,"sample":2,"digest":3},"#,
             r#""listings":[{"worker":2,"host":"b","directory":6,"file":{"stamp":1,"sample":2},"failures":1}]}]}"#,
         );

@@ -18,7 +18,7 @@ use super::results::{Folder, JOBLOG_HEADER, cannot_write, joblog_line};
 use super::template::Template;
 use crate::base::error::Error;
 use crate::base::plural::counted;
-use crate::client::work::{Job, JobStatus, Outages, Plan, Run, Task, values};
+use crate::client::work::{Job, JobStatus, NamedTasks, Outages, Plan, Run, values};
 use crate::programs::cli;
 use crate::sys::Instant;
 
@@ -164,7 +164,7 @@ fn is_over(status: &JobStatus, plan: &Plan) -> bool {
 }
 
 /// Returns the finished command lines in order. The tasks of a group are one command line.
-fn command_lines(tasks: &[(Vec<u8>, Vec<Task>)]) -> Vec<Finished<'_>> {
+fn command_lines(tasks: &[NamedTasks]) -> Vec<Finished<'_>> {
     let (mut lines, mut groups) = (Vec::<Finished<'_>>::new(), HashMap::new());
     for (name, tasks) in tasks {
         for (number, run) in (1..)
@@ -259,8 +259,8 @@ fn fetch_outputs(
     }
     if missing > 0 {
         error!(
-            "the store does not have the output of {}; it was printed where it ran, and a new job may keep it with a higher \
-             --max-output",
+            "the store does not have the output of {}; it was printed where it ran, and a new job may keep it with \
+             a higher --max-output",
             counted(missing, "task")
         );
     }

@@ -66,7 +66,8 @@ pub fn run(
     command.has_columns = template.has_columns();
     if command.has_columns && command.group > 1 {
         return Err(Error::Usage(
-            "with -n, any names may end up together, so {1} has no meaning; put them on one line, and use --colsep".into(),
+            "with -n, any names may end up together, so {1} has no meaning; use --colsep instead"
+                .into(),
         ));
     }
     if command.group > 1 {
