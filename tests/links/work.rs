@@ -72,6 +72,14 @@ fn the_collected_results_equal_those_of_one_local_run() {
 
     let healthy = start(0, "30s");
     wait_for("started");
+    let status = format!(
+        "{} -h {} --status job",
+        command_path("storework"),
+        address(0)
+    );
+    eventually("the end of the first list", SOON, || {
+        !shell(root, &status).contains("has not listed")
+    });
     let mut crashing = start(2, "3s");
     wait_for("hangs");
     let broken = start(1, "30s");

@@ -295,7 +295,8 @@ fn waiting_ends_with_the_job_or_names_what_no_worker_runs() {
     let lines = "storework job -- sh task ::: other & await started; (sleep 0.3; touch go) &
         storework --wait job -- sh task ::: other";
     shell.script(1, lines);
-    let lines = "storework -j 1 left -- sh -c 'echo >$0; sleep 100' ::: a b & await a; kill $!; wait $! || :
+    let lines = "storework -j 1 left -- sh -c 'echo >$0; sleep 100' ::: a b & await a
+        poll sh -c 'storework --status left | grep -q \"1 waiting\"'; kill $!; wait $! || :
         storework --status left | grep -c \"^waiting [ab] (listed by $(uname -n))\"; storework --wait --ttl 1s left";
     let (output, errors) = shell.script(6, lines);
     assert!(

@@ -15,7 +15,7 @@ use super::halting::Halting;
 use super::job::{Job, Stored};
 use super::listing::{Lister, Priority, Standing};
 use super::outages::Outages;
-use super::plan::{Halt, Plan};
+use super::plan::{Halt, Limit, Plan};
 use super::record::{Record, State, Task};
 use super::session::Session;
 use crate::base::error::Error;
@@ -191,6 +191,8 @@ impl<'a> Clerk<'a> {
             return 0;
         }
         let capacity = match self.lister.plan.pending_halt() {
+            // A percentage needs the end of the list.
+            Some((_, Limit::Percent(_))) if !self.office.backlog.lock().progress().is_closed => 0,
             // A spare could start before the result that halts the job is counted.
             Some(_) => self.slots,
             None => self.slots + MAX_SPARES.min(SPARES_PER_RESULT * quick),
