@@ -68,7 +68,7 @@ def balance(storework: list[str], rounds: int) -> None:
 def cost(storework: list[str], rounds: int, sizes: list[int]) -> None:
     """Measures how many runs of `true` finish in a second. The programs take turns.
 
-    The workers of `storework` all get the whole list. The other programs cannot share one, so each gets a part.
+    The workers of `storework` all get the whole list. The others cannot share one, so each gets a part.
     """
     if shutil.which("parallel") is None:
         raise SystemExit("GNU parallel is not installed")
