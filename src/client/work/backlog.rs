@@ -12,8 +12,8 @@ use super::record::Task;
 use crate::base::error::Error;
 
 /// The most memory that a list may take, and what each name counts for in addition to its length.
-const MAX_BYTES: u64 = 4 << 30;
-const BYTES_PER_NAME: u64 = 200;
+const MAX_BYTES: u64 = 8 << 30;
+const BYTES_PER_NAME: u64 = 400;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Place {
