@@ -443,7 +443,7 @@ impl Job {
     }
 }
 
-/// Returns the ids and the sizes of the outputs that only this record names. Those of a group have other readers.
+/// Returns the ids and the sizes of the outputs that only this record names. A group's output is left out.
 fn chunks_of(record: &Record) -> BTreeSet<(u64, u64)> {
     let mut chunks = BTreeSet::new();
     for run in record.tasks.iter().filter_map(Task::run) {

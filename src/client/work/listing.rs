@@ -239,7 +239,7 @@ impl Lister {
         listing.host == self.host && listing.directory == self.directory_of(name)
     }
 
-    /// Returns true for this worker's own listing, and for those of its earlier runs.
+    /// Returns true for this worker's own listing, and for a listing from an earlier run on this machine.
     fn replaces(&self, listing: &Listing, name: &[u8]) -> bool {
         listing.worker == self.worker
             || self.is_here(listing, name) && !self.plan.is_alive(listing.worker)

@@ -30,7 +30,7 @@ const TASK_DIVISOR: u64 = 4;
 /// A file that holds a task's stdout, and then its stderr.
 #[derive(Clone, Copy)]
 pub struct Captured<'a> {
-    /// The file. Its position belongs to whoever has this value.
+    /// The file. Reading the output moves its position.
     pub file: &'a File,
     /// The offset at which stdout starts.
     pub start: u64,
