@@ -83,6 +83,11 @@ fn the_service_builds_elsewhere_without_warnings_and_its_nodes_keep_every_count(
         joining.join().unwrap()
     });
     eventually("the counts have moved", SOON, || visit_all(&second));
+    first.wait_for(&format!("added {}", second.at()));
+    for page in ["a", "b", "c", "d", "e", "f"] {
+        assert_eq!(visit(&first, page), "1", "{page}");
+        assert_eq!(visit(&second, page), "2", "{page}");
+    }
     let fails = |arguments: &[&str]| {
         let mut client = Command::new(target.join("debug/visit"));
         ended(&client.args(arguments).output().unwrap())
