@@ -85,14 +85,17 @@ fn a_changed_file_runs_again_and_replaces_its_result() {
 }
 
 #[test]
-fn a_file_that_changes_before_or_through_its_task_runs_once() {
-    let work = "storework -j 1 job --shell 'cat {}; echo more >>b' ::: a b";
-    let (output, errors) = Shell::new().run(0, &format!("echo a >a; echo b >b; {work}; {work}"));
-    assert_eq!(output, "a\nb\nmore\n");
-    assert!(
-        errors.contains("b has changed while its task ran"),
-        "{errors}"
-    );
+fn a_file_that_changes_before_its_task_runs_once() {
+    let work = "storework -j 1 job --shell 'cat {}; [ {} = b ] || echo more >>b' ::: a b";
+    let lines = format!("echo a >a; echo b >b; {work}; {work}");
+    assert_eq!(Shell::new().run(0, &lines).0, "a\nb\nmore\n");
+}
+
+#[test]
+fn one_machine_replaces_the_result_of_a_file_that_it_shares_with_others() {
+    let lines = "mkdir 1 2 3; on() (cd $1; storework job -- grep good ::: ../f); echo bad >f; on 1 || on 2 || :
+        echo good >f; on 1; echo very good >f; on 3; storework --output job";
+    assert_eq!(Shell::new().run(0, lines).0, "good\nvery good\nvery good\n");
 }
 
 #[test]
@@ -118,12 +121,24 @@ fn large_files_are_told_apart_although_the_command_removes_them() {
 }
 
 #[test]
-fn a_group_whose_member_has_run_again_is_reported_as_outdated() {
-    let work = "storework --output -n 2 job -- cat ::: a b";
-    Shell::new().says(
-        4,
-        &format!("touch a b; {work}; echo >b; {work}"),
-        "the result of a includes an outdated one",
+fn large_files_with_the_same_round_time_are_told_apart() {
+    let lines =
+        "mkdir 1 2 3; seq 99999 | tee 1/f 2/f | sed s/^10000$/10001/ >3/f; touch -d 2001-01-01 */f
+        for machine in 1 2 3; do (cd $machine; storework job -- grep -c ^10001 ::: f); done";
+    assert_eq!(Shell::new().run(0, lines).0, "1\n2\n");
+}
+
+#[test]
+fn a_file_that_is_too_large_for_a_digest_runs_on_each_machine_and_equal_results_count_once() {
+    let shell = with_task("basename $PWD >>../runs; seq 200; head -c 20001 $1 | tail -c 1");
+    let lines = "mkdir 1 2 3 4; for machine in 1:a 2:a 3:b; do
+            printf ${machine#*:} | dd of=${machine%:*}/f bs=1 seek=20000; truncate -s 100G ${machine%:*}/f
+        done; touch -d 2001-01-01 1/f 3/f; cp -p 2/f 4
+        for machine in 1 2 3 4 1 2 3 4; do (cd $machine; storework job -- sh ../task ::: f >/dev/null); done
+        cat runs; storework --output job | tr -d '0-9\\n'; storework --status job";
+    assert_eq!(
+        shell.run(0, lines).0,
+        "1\n2\n3\nabjob: 2 of 2 tasks done, 0 failed, 0 running, 0 waiting\n"
     );
 }
 

@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | *stamp* | only the size and the time of change | whether a machine's own file has changed |
 //! | *sample* | up to 64 KiB of a file with a new stamp | whether files differ, and for small ones exactly |
-//! | *digest* | the whole file | whether large files with equal samples but different stamps are copies |
+//! | *digest* | the whole file | whether large files with equal samples are copies, unless their stamps prove it |
 //!
 //! A name with several columns has one fingerprint for all its files.
 
@@ -16,10 +16,12 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3Default;
+
+use super::place::Place;
 
 /// A sample has this many blocks, from the start of a file to its end.
 const BLOCKS: u64 = 4;
@@ -36,6 +38,8 @@ const DIGESTED_BYTES_PER_SECOND: f64 = (2u64 << 30) as f64;
 pub(super) struct Fingerprint {
     pub stamp: u64,
     pub sample: u64,
+    /// See [`Place::exact`].
+    pub place: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<u64>,
 }
@@ -45,9 +49,10 @@ pub(super) struct Fingerprint {
 pub(super) struct Input {
     pub fingerprint: Fingerprint,
     pub size: u64,
-    /// Identifies the directory of the first file. It is the same on all machines that share that directory, and unlike
-    /// the file's inode it stays when a command replaces the file.
+    /// See [`Place::likely`].
     pub origin: u64,
+    /// True if the times have fractions of a second. Archives and builds give different files the same round time.
+    pub has_precise_time: bool,
 }
 
 /// The regular files among the values of a name, before they are read.
@@ -72,14 +77,17 @@ impl<'a> Files<'a> {
     pub fn examine(&self, known: impl IntoIterator<Item = Fingerprint>) -> Option<Input> {
         let stamp = self.stamp()?;
         let unchanged = known.into_iter().find(|known| known.stamp == stamp);
+        let place = Place::of(&self.0);
         Some(Input {
             fingerprint: unchanged.unwrap_or_else(|| Fingerprint {
                 stamp,
                 sample: self.hash(sample),
+                place: place.exact,
                 digest: None,
             }),
             size: self.0.iter().map(|(_, found)| found.len()).sum(),
-            origin: origin(self.0[0].0).unwrap_or(stamp),
+            origin: place.likely,
+            has_precise_time: self.0.iter().all(|(_, found)| found.mtime_nsec() != 0),
         })
     }
 
@@ -113,27 +121,37 @@ impl<'a> Files<'a> {
     }
 }
 
+impl Fingerprint {
+    /// Returns true if the files are known to differ.
+    pub fn differs_from(&self, other: &Fingerprint) -> bool {
+        let digests = self.digest.zip(other.digest);
+        self.sample != other.sample || digests.is_some_and(|(one, other)| one != other)
+    }
+}
+
 impl Input {
+    /// Returns true if the sample leaves out a part of the files.
+    pub fn is_large(&self) -> bool {
+        self.size > SAMPLE
+    }
+
+    /// Returns true if the stamp shows that `other` is this very file, or a copy that has kept its time.
+    pub fn has_stamp_of(&self, other: &Fingerprint) -> bool {
+        let own = &self.fingerprint;
+        (own.stamp, own.sample) == (other.stamp, other.sample)
+            && (self.has_precise_time || !self.is_large() || own.place == other.place)
+    }
+
     /// Returns true if a digest should be recorded with the result of a task that has taken `time`.
     pub fn deserves_digest(&self, time: Duration) -> bool {
         let limit = DIGESTED_BYTES + DIGESTED_BYTES_PER_SECOND * time.as_secs_f64();
-        self.fingerprint.digest.is_none() && self.size > SAMPLE && self.size as f64 <= limit
+        self.fingerprint.digest.is_none() && self.is_large() && self.size as f64 <= limit
     }
 }
 
 fn stamp(found: &Metadata, hash: &mut Xxh3Default) {
     let numbers = [found.len() as i64, found.mtime(), found.mtime_nsec()];
     hash.update(numbers.map(i64::to_le_bytes).as_flattened());
-}
-
-fn origin(file: &Path) -> Option<u64> {
-    let directory = fs::metadata(Path::new(".").join(file).parent()?).ok()?;
-    // The top directories of different disks have the same inode.
-    let age = directory
-        .created()
-        .ok()
-        .and_then(|created| created.duration_since(UNIX_EPOCH).ok());
-    Some(directory.ino() ^ age.unwrap_or_default().as_nanos() as u64)
 }
 
 fn sample(file: &File, size: u64, hash: &mut Xxh3Default) -> io::Result<()> {

@@ -425,14 +425,17 @@ impl Job {
             .collect())
     }
 
-    fn for_each_record(&self, mut visit: impl FnMut(&[u8], Record)) -> Result<(), Error> {
+    /// Visits all names, with their records without [repeats](Record::drop_repeats).
+    pub(super) fn for_each_record(
+        &self,
+        mut visit: impl FnMut(&[u8], Record),
+    ) -> Result<(), Error> {
         let mut scan = Scan::new(&self.store, &self.task_prefix, true);
         while let Some(keys) = scan.next_keys()? {
             for listed in keys {
-                visit(
-                    &listed.key[self.task_prefix.len()..],
-                    decode(&listed.key, listed.value)?,
-                );
+                let mut record = decode(&listed.key, listed.value)?;
+                record.drop_repeats();
+                visit(&listed.key[self.task_prefix.len()..], record);
             }
         }
         Ok(())
@@ -448,7 +451,7 @@ fn chunks_of(record: &Record) -> BTreeSet<(u64, u64)> {
     let mut chunks = BTreeSet::new();
     for run in record.tasks.iter().filter_map(Task::run) {
         if let (None, Some(output)) = (&run.group, &run.output)
-            && let Kept::Chunks(id) = output.kept
+            && let Kept::Chunks { id, .. } = output.kept
         {
             chunks.insert((id, output.stdout + output.stderr));
         }

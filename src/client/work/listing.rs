@@ -74,7 +74,7 @@ impl Lister {
     /// Returns the fingerprints that this machine has recorded for a name.
     pub fn known(&self, record: &Record, name: &[u8]) -> Vec<Fingerprint> {
         let listings = record.tasks.iter().flat_map(|task| &task.listings);
-        let own = listings.filter(|listing| self.is_here(listing, name));
+        let own = listings.filter(|listing| self.is_machine_of(listing, name));
         own.filter_map(|listing| listing.file).collect()
     }
 
@@ -92,7 +92,7 @@ impl Lister {
             .filter(|other| *other != chosen)
         {
             let listings = &mut record.tasks[other].listings;
-            let removed = listings.extract_if(.., |listing| self.replaces(listing, item.name));
+            let removed = listings.extract_if(.., |listing| self.replaces(listing, item));
             if removed.count() > 0 && listings.is_empty() {
                 record.tasks.remove(other);
                 at -= usize::from(other < chosen);
@@ -105,19 +105,18 @@ impl Lister {
         if file.is_some() && has_run_without_file(task) {
             task.reset();
         }
-        let is_here = |listing: &Listing| self.is_here(listing, item.name);
         if task.run().is_none() {
             task.file = task.file.or(file);
         } else if task
             .listings
             .iter()
-            .any(|listing| is_here(listing) && listing.file == file)
+            .any(|listing| self.is_machine_of(listing, item.name) && listing.file == file)
         {
             // A run that skips finished tasks should not have to write them.
             return task;
         }
         if task.listings.len() < MAX_LISTINGS
-            || task.listings.iter().any(is_here)
+            || self.earlier(task, item).is_some()
             || task.run().is_none() && self.is_owner(task, item.name)
         {
             self.enter(task, item);
@@ -158,7 +157,7 @@ impl Lister {
         let is_new_here = record
             .tasks
             .iter()
-            .all(|task| self.earlier(task, item.name).is_none());
+            .all(|task| self.earlier(task, item).is_none());
         let tasks = record.tasks.iter().enumerate();
         let matches =
             tasks.filter_map(|(at, task)| Some((self.compare(task, item, is_new_here)?, at)));
@@ -167,7 +166,7 @@ impl Lister {
 
     /// `is_new_here` is true if this machine has not listed the name before.
     fn compare(&self, task: &Task, item: Item<'_>, is_new_here: bool) -> Option<Match> {
-        let earlier = self.earlier(task, item.name);
+        let earlier = self.earlier(task, item);
         if task.run().is_some() && has_stamp(task, item) {
             return Some(Match::Finished);
         }
@@ -177,6 +176,9 @@ impl Lister {
             let own = item.input.map(|input| input.origin);
             let is_in_use = matches!(task.state, State::Running { origin, .. } if origin == own);
             return (may_wait && is_in_use).then_some(Match::InUse);
+        }
+        if is_beyond_proof(task, item) {
+            return None;
         }
         // A file that is gone has not changed. Commands such as `gzip` remove their files.
         let stamp = item.input.map(|input| input.fingerprint.stamp);
@@ -190,10 +192,10 @@ impl Lister {
         }
     }
 
-    fn earlier<'a>(&self, task: &'a Task, name: &[u8]) -> Option<&'a Listing> {
+    fn earlier<'a>(&self, task: &'a Task, item: Item<'_>) -> Option<&'a Listing> {
         task.listings
             .iter()
-            .find(|listing| self.replaces(listing, name))
+            .find(|listing| self.replaces(listing, item))
     }
 
     /// Puts this worker's listing in the place of those that it replaces.
@@ -209,8 +211,9 @@ impl Lister {
             own.file = file;
             return;
         }
-        let replaced = listings.extract_if(.., |listing| self.replaces(listing, item.name));
-        let failures = replaced.map(|listing| listing.failures).sum();
+        let replaced = listings.extract_if(.., |listing| self.replaces(listing, item));
+        let on_host = replaced.filter(|listing| listing.host == self.host);
+        let failures = on_host.map(|listing| listing.failures).sum();
         if listings.len() >= MAX_LISTINGS
             && let Some(ended) = listings
                 .iter()
@@ -235,14 +238,18 @@ impl Lister {
         }
     }
 
-    fn is_here(&self, listing: &Listing, name: &[u8]) -> bool {
+    fn is_machine_of(&self, listing: &Listing, name: &[u8]) -> bool {
         listing.host == self.host && listing.directory == self.directory_of(name)
     }
 
-    /// Returns true for this worker's own listing, and for a listing from an earlier run on this machine.
-    fn replaces(&self, listing: &Listing, name: &[u8]) -> bool {
+    /// Returns true for this worker's own listing, and for a listing from an earlier run on this machine or on one
+    /// that shares the file.
+    fn replaces(&self, listing: &Listing, item: Item<'_>) -> bool {
+        let files = listing.file.zip(item.input);
+        let is_shared = files.is_some_and(|(file, own)| file.place == own.fingerprint.place);
         listing.worker == self.worker
-            || self.is_here(listing, name) && !self.plan.is_alive(listing.worker)
+            || (is_shared || self.is_machine_of(listing, item.name))
+                && !self.plan.is_alive(listing.worker)
     }
 
     /// Returns the listings of the other running workers.
@@ -296,28 +303,24 @@ fn draw(name: &[u8], worker: u64) -> u64 {
 
 /// Returns true if a file has the size and the time with which the task's attempt has found it, or has left it.
 fn has_stamp(task: &Task, item: Item<'_>) -> bool {
-    let Some(Input {
-        fingerprint: own, ..
-    }) = item.input
-    else {
-        return false;
-    };
-    task.file
-        .is_some_and(|file| (file.stamp, file.sample) == (own.stamp, own.sample))
-        || task.run().is_some_and(|run| run.altered == Some(own.stamp))
+    item.input.is_some_and(|input| {
+        let altered = task.run().and_then(|run| run.altered);
+        task.file.is_some_and(|file| input.has_stamp_of(&file))
+            || altered == Some(input.fingerprint.stamp)
+    })
 }
 
 /// Returns true if the task is known to be for another file. A machine that lacks the file cannot tell.
 fn differs(task: &Task, item: Item<'_>) -> bool {
-    let (Some(file), Some(input)) = (task.file, item.input) else {
-        return false;
-    };
-    let own = input.fingerprint;
-    file.sample != own.sample
-        || file
-            .digest
-            .zip(own.digest)
-            .is_some_and(|(one, other)| one != other)
+    let files = task.file.zip(item.input);
+    files.is_some_and(|(file, own)| file.differs_from(&own.fingerprint))
+}
+
+/// Returns true if a task has finished without the digest that could show a large file to be a copy.
+fn is_beyond_proof(task: &Task, item: Item<'_>) -> bool {
+    task.run().is_some()
+        && task.file.is_some_and(|file| file.digest.is_none())
+        && item.input.is_some_and(|input| input.is_large())
 }
 
 fn needs_digest(task: &Task, item: Item<'_>) -> bool {
@@ -364,6 +367,7 @@ mod tests {
         let fingerprint = Fingerprint {
             stamp,
             sample,
+            place: stamp,
             digest,
         };
         Item {
@@ -371,6 +375,7 @@ mod tests {
                 fingerprint,
                 size: 0,
                 origin: stamp,
+                has_precise_time: true,
             }),
             ..name(b"a")
         }

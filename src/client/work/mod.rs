@@ -18,7 +18,7 @@
 //!
 //! | modules | job |
 //! |---|---|
-//! | `record`, `plan`, `files` | The stored values, and the fingerprints of files. |
+//! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
 //! | `listing`, `backlog` | Decide which task is a worker's file, and which task runs next. |
 //! | `job`, `output`, `session`, `outages` | Call the store. |
 //! | `worker`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
@@ -32,6 +32,7 @@ mod job;
 mod listing;
 mod outages;
 mod output;
+mod place;
 mod plan;
 mod record;
 mod session;

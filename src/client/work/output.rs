@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use log::warn;
+use xxhash_rust::xxh3::Xxh3Default;
 
 use super::outages::Outages;
 use super::record::{Kept, Output};
@@ -125,23 +126,25 @@ impl Outputs {
                 self.delete(id, size);
                 Ok(self.refuse(&error.to_string()))
             }
-            written => written.map(|()| Kept::Chunks(id)),
+            written => written.map(|hash| Kept::Chunks { id, hash }),
         }
     }
 
+    /// Returns the hash of the output.
     fn write_chunks(
         &self,
         id: u64,
         captured: Captured<'_>,
         outages: &Outages,
-    ) -> Result<(), Error> {
-        let mut reader = captured.read().map_err(Error::Io)?;
+    ) -> Result<u64, Error> {
+        let (mut reader, mut hash) = (captured.read().map_err(Error::Io)?, Xxh3Default::new());
         for (key, length) in self.chunks(id, captured.size()) {
             let mut chunk = vec![0; length];
             reader.read_exact(&mut chunk).map_err(Error::Io)?;
             outages.retry(|| self.store.put(key.as_bytes(), &chunk))?;
+            hash.update(&chunk);
         }
-        Ok(())
+        Ok(hash.digest())
     }
 
     fn refuse(&self, why: &str) -> Kept {
@@ -175,7 +178,7 @@ impl Outputs {
                 file.write_all(text.as_bytes()).map_err(Error::Io)?
             }
             Kept::Here(_) | Kept::Nowhere => return Ok(None),
-            Kept::Chunks(id) => {
+            Kept::Chunks { id, .. } => {
                 for (key, length) in self.chunks(*id, size) {
                     match outages.retry(|| self.store.get(key.as_bytes()))? {
                         Some(chunk) if chunk.len() == length => {

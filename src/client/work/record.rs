@@ -5,6 +5,7 @@
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::files::Fingerprint;
 
@@ -116,8 +117,11 @@ pub struct Output {
 #[serde(rename_all = "lowercase")]
 pub(super) enum Kept {
     Here(String),
-    /// In the chunks with this id.
-    Chunks(u64),
+    /// In the chunks with this id, whose bytes have this hash.
+    Chunks {
+        id: u64,
+        hash: u64,
+    },
     Nowhere,
 }
 
@@ -181,6 +185,16 @@ impl Record {
         })
     }
 
+    /// Leaves out each task that has only repeated an earlier one, because no digest showed its file to be a copy.
+    pub fn drop_repeats(&mut self) {
+        for at in (1..self.tasks.len()).rev() {
+            let (earlier, task) = (&self.tasks[..at], &self.tasks[at]);
+            if earlier.iter().any(|other| task.repeats(other)) {
+                self.tasks.remove(at);
+            }
+        }
+    }
+
     /// Returns the task that `session` has claimed, even if the session has ended since.
     pub fn claim_of(&mut self, session: &str) -> Option<&mut Task> {
         let is_claimed = |task: &&mut Task| task.run().is_none() && task.session() == Some(session);
@@ -231,6 +245,26 @@ impl Task {
         self.listings
             .iter_mut()
             .for_each(|listing| listing.failures = 0);
+    }
+
+    /// Returns true if both tasks have the same result, and nothing shows that their files differ.
+    fn repeats(&self, other: &Task) -> bool {
+        let files = self.file.zip(other.file);
+        files.is_some_and(|(one, other)| !one.differs_from(&other))
+            && self.failure() == other.failure()
+            && self.output_hash().is_some()
+            && self.output_hash() == other.output_hash()
+    }
+
+    /// Returns the size of stdout and a hash of the output, if the store has an output of this task alone.
+    fn output_hash(&self) -> Option<(u64, u64)> {
+        let run = self.run().filter(|run| run.group.is_none())?;
+        let output = run.output.as_ref()?;
+        match &output.kept {
+            Kept::Here(text) => Some((output.stdout, xxh3_64(text.as_bytes()))),
+            Kept::Chunks { hash, .. } => Some((output.stdout, *hash)),
+            Kept::Nowhere => None,
+        }
     }
 
     /// Returns true if the texts that are printed on terminals have no control characters.
@@ -302,10 +336,11 @@ mod tests {
             r#""output":{"stdout":1,"stderr":0,"kept":"nowhere"}}},"listings":[]},"#,
             r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
             r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
-            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":4}},"#,
+            r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":{"id":4,"hash":5}}},"#,
             r#""group":{"id":8,"size":2},"altered":9}},"failures":1,"#,
-            r#""file":{"stamp":1,"sample":2,"digest":3},"#,
-            r#""listings":[{"worker":2,"host":"b","directory":6,"file":{"stamp":1,"sample":2},"failures":1}]}]}"#,
+            r#""file":{"stamp":1,"sample":2,"place":7,"digest":3},"#,
+            r#""listings":[{"worker":2,"host":"b","directory":6,"#,
+            r#""file":{"stamp":1,"sample":2,"place":7},"failures":1}]}]}"#,
         );
         let record = Record::decode(value.as_bytes()).unwrap();
         assert_eq!(str::from_utf8(&record.encode()), Ok(value));

@@ -7,7 +7,7 @@ use log::warn;
 
 use super::backlog::Entry;
 use super::desk::{Assignment, Report, Verdict};
-use super::files::{Files, Input};
+use super::files::Files;
 use super::job::Job;
 use super::outages::Outages;
 use super::output::Captured;
@@ -131,10 +131,6 @@ impl Shift<'_> {
                 run.altered = self.altered_stamp(&entry);
                 if entry.input.is_some_and(|input| input.deserves_digest(time)) {
                     self.add_digest(&mut entry);
-                    // If it is too late for a digest, this value keeps other files from passing as copies.
-                    if let Some(Input { fingerprint, .. }) = &mut entry.input {
-                        fingerprint.digest.get_or_insert(fingerprint.stamp);
-                    }
                 }
             }
             reports.push(Report { entry, verdict });
