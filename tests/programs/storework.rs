@@ -92,6 +92,21 @@ fn a_file_that_changes_before_its_task_runs_once() {
 }
 
 #[test]
+fn a_file_that_changes_during_its_task_runs_again_unless_the_command_edits_most_files() {
+    for (names, edited, again) in [
+        ("a", "a", "a\n"),
+        ("a b c d", "[bc]", "b\nc\n"),
+        ("a b c d", "[abc]", ""),
+    ] {
+        let work = format!(
+            "storework -j 1 job --shell 'echo {{}}; case $1 in {edited}) echo >>{{}};; esac' ::: {names}"
+        );
+        let lines = format!("touch {names}; {work} >/dev/null; {work}");
+        assert_eq!(Shell::new().run(0, &lines).0, again, "{edited}");
+    }
+}
+
+#[test]
 fn one_machine_replaces_the_result_of_a_file_that_it_shares_with_others() {
     let lines = "mkdir 1 2 3; on() (cd $1; storework job -- grep good ::: ../f); echo bad >f; on 1 || on 2 || :
         echo good >f; on 1; echo very good >f; on 3; storework --output job";
@@ -139,6 +154,16 @@ fn a_file_that_is_too_large_for_a_digest_runs_on_each_machine_and_equal_results_
     assert_eq!(
         shell.run(0, lines).0,
         "1\n2\n3\nabjob: 2 of 2 tasks done, 0 failed, 0 running, 0 waiting\n"
+    );
+}
+
+#[test]
+fn a_group_that_cannot_run_again_is_reported_as_outdated() {
+    let work = "storework --output -n 2 job -- cat ::: a b";
+    Shell::new().says(
+        4,
+        &format!("echo a | tee a >b; {work}; rm a; echo >b; {work}"),
+        "the result of a includes an outdated one",
     );
 }
 

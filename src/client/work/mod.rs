@@ -19,7 +19,7 @@
 //! | modules | job |
 //! |---|---|
 //! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
-//! | `listing`, `backlog` | Decide which task is a worker's file, and which task runs next. |
+//! | `listing`, `review`, `backlog` | Decide which task is a worker's file, and which task runs next. |
 //! | `job`, `output`, `session`, `outages` | Call the store. |
 //! | `worker`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
@@ -35,6 +35,7 @@ mod output;
 mod place;
 mod plan;
 mod record;
+mod review;
 mod session;
 mod slot;
 mod worker;

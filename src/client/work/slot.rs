@@ -180,8 +180,7 @@ impl Shift<'_> {
         })))
     }
 
-    /// Returns the stamp of a file that has changed since its attempt began. The change counts as the command's own,
-    /// because a resumed job would otherwise repeat all that a command such as `sed -i` has done.
+    /// Returns the stamp of a file that has changed since its attempt began.
     fn altered_stamp(&self, entry: &Entry) -> Option<u64> {
         let stamp = Files::among(values(&entry.name)).stamp()?;
         let Some(before) = entry.input else {
@@ -193,7 +192,7 @@ impl Shift<'_> {
         // Among several columns, one is often the file that the command writes.
         if values(&entry.name).count() == 1 && !self.has_warned.swap(true, Relaxed) {
             warn!(
-                "{} has changed while its task ran; such a file counts as finished until it changes again",
+                "{} has changed while its task ran; the next run repeats it, unless the command edits most files",
                 Key::new(&entry.name)
             );
         }

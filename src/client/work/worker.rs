@@ -6,6 +6,7 @@
 
 use std::env;
 use std::os::unix::ffi::OsStrExt;
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -13,11 +14,12 @@ use super::backlog::{Backlog, Entry, Progress};
 use super::clerk::{Clerk, Office};
 use super::desk::Desk;
 use super::files::Files;
-use super::job::Job;
+use super::job::{Job, Stored};
 use super::listing::{Lister, Priority, Standing};
 use super::outages::Outages;
 use super::plan::{Command, Halt, Plan};
 use super::record::{Record, Task, values};
+use super::review::Editors;
 use super::session::{self, Session};
 use super::slot::{Shift, Slot};
 use crate::base::error::Error;
@@ -52,6 +54,8 @@ pub struct Settings {
 pub struct Worker {
     office: Office,
     settings: Settings,
+    /// Found when a record first needs them.
+    editors: OnceLock<Editors>,
     /// Notified when the office gets its first lister, and when the worker is stopped.
     has_enrolled: Condvar,
     /// The error that has stopped the worker.
@@ -70,6 +74,7 @@ impl Worker {
                 lister: Mutex::new(None),
             },
             settings,
+            editors: OnceLock::new(),
             has_enrolled: Condvar::new(),
             error: Mutex::new(None),
         }
@@ -94,7 +99,7 @@ impl Worker {
             ..
         } = &self.office;
         let mut entries = backlog.lock().admit(names)?;
-        let mut records = outages.retry(|| job.read(&names_of(&entries)))?;
+        let mut records = self.read(&entries)?;
         while !entries.is_empty()
             && let Some(lister) = self.lister()
         {
@@ -138,7 +143,7 @@ impl Worker {
         let entries = backlog.lock().admit(names)?;
         let plan = outages.retry(|| job.plan())?;
         let lister = new_lister(plan.newest + 1, String::new(), plan);
-        let read = outages.retry(|| job.read(&names_of(&entries)))?;
+        let read = self.read(&entries)?;
         let mut unfinished = Vec::new();
         for (mut entry, mut stored) in entries.into_iter().zip(read) {
             let files = Files::among(values(&entry.name));
@@ -157,12 +162,29 @@ impl Worker {
         Ok(unfinished)
     }
 
+    /// Reads the records of new entries, and what else it takes to [`list`](Worker::list) them.
+    fn read(&self, entries: &[Entry]) -> Result<Vec<Stored>, Error> {
+        let Office { job, outages, .. } = &self.office;
+        let read = outages.retry(|| job.read(&names_of(entries)))?;
+        let needs_editors = |stored: &Stored| Editors::are_needed_for(&stored.record);
+        if self.editors.get().is_none() && read.iter().any(needs_editors) {
+            let editors = outages.retry(|| Editors::find(job))?;
+            self.editors.get_or_init(|| editors);
+        }
+        Ok(read)
+    }
+
     fn list<'a>(
         &self,
         lister: &Lister,
         record: &'a mut Record,
         entry: &Entry,
     ) -> (Standing, &'a Task) {
+        if let Some((editors, input)) = self.editors.get().zip(entry.input) {
+            // Workers that run together complete a task only once.
+            let earlier = record.tasks.iter_mut().filter(|task| lister.is_alone(task));
+            earlier.for_each(|task| editors.judge(task, input));
+        }
         let task = lister.list(record, entry.item());
         if self.settings.resets_failed && task.failure().is_some() {
             task.reset_if_failed();
