@@ -158,6 +158,20 @@ fn a_file_that_is_too_large_for_a_digest_runs_on_each_machine_and_equal_results_
 }
 
 #[test]
+fn a_changed_file_makes_its_group_run_again_if_the_group_has_printed_something() {
+    for (command, again, collected) in [("cat", "a\nnew\n", "a\nnew\nc\n"), ("true", "", "")] {
+        let work =
+            format!("storework -j 1 -n 2 job -- sh -c 'echo $@ >>runs; {command} $@' - ::: a b c");
+        let shell = Shell::new();
+        shell.run(0, &format!("for f in a b c; do echo $f >$f; done; {work}"));
+        assert_eq!(shell.run(0, &format!("echo new >b; {work}")).0, again);
+        assert_eq!(shell.run(0, "storework --output job").0, collected);
+        let last = if again.is_empty() { "b" } else { "a b" };
+        assert_eq!(shell.run(0, "cat runs").0, format!("a b\nc\n{last}\n"));
+    }
+}
+
+#[test]
 fn a_group_that_cannot_run_again_is_reported_as_outdated() {
     let work = "storework --output -n 2 job -- cat ::: a b";
     Shell::new().says(

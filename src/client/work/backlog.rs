@@ -107,7 +107,7 @@ impl Backlog {
     /// Appends the next admitted entry. `is_from_earlier_run` is true if the worker of its task has gone.
     pub fn append(&mut self, entry: Entry, standing: Standing, is_from_earlier_run: bool) {
         assert_eq!(entry.position, self.entries.len(), "entries come in order");
-        if matches!(standing, Standing::Done | Standing::Failed(_)) {
+        if standing.is_finished() {
             self.counts.finished_earlier += 1;
             self.counts.from_earlier_runs += usize::from(is_from_earlier_run);
         }
@@ -149,6 +149,21 @@ impl Backlog {
         self.take(Vec::from_iter(self.failed.keys().copied()))
     }
 
+    /// Hands out the finished tasks that have one of these names.
+    pub fn take_finished(&mut self, names: &HashSet<Vec<u8>>) -> Vec<(Entry, Standing)> {
+        let wanted = self.entries.iter().filter(|(entry, place)| {
+            matches!(place, Place::Done | Place::Failed) && names.contains(&entry.name[..])
+        });
+        self.take(Vec::from_iter(wanted.map(|(entry, _)| entry.position)))
+    }
+
+    /// Notes that a task from an earlier run is not skipped after all.
+    pub fn uncount_earlier(&mut self) {
+        let counts = &mut self.counts;
+        counts.finished_earlier = counts.finished_earlier.saturating_sub(1);
+        counts.from_earlier_runs = counts.from_earlier_runs.saturating_sub(1);
+    }
+
     fn take(&mut self, positions: Vec<usize>) -> Vec<(Entry, Standing)> {
         let take = |position: usize| {
             let (entry, place) = &mut self.entries[position];
@@ -159,6 +174,10 @@ impl Backlog {
                 Place::Elsewhere if self.elsewhere.remove(&position) => Standing::Elsewhere,
                 Place::Failed if let Some(task) = self.failed.remove(&position) => {
                     Standing::Failed(Box::new(task))
+                }
+                Place::Done => {
+                    self.done -= 1;
+                    Standing::Done
                 }
                 _ => unreachable!("a task is in the collection that its place names"),
             };

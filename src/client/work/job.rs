@@ -22,7 +22,7 @@ const PREFIX: &str = "storework/";
 const MAX_JOB_NAME: usize = 200;
 
 /// The number of keys that are written at a time.
-const BATCH: usize = 1_000;
+pub(super) const BATCH: usize = 1_000;
 
 /// How often a value is written again because others have changed it first. Some writer wins each race.
 const MAX_RACES: usize = 1_000;

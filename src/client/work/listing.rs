@@ -38,6 +38,12 @@ pub(super) enum Standing {
     Failed(Box<Task>),
 }
 
+impl Standing {
+    pub fn is_finished(&self) -> bool {
+        matches!(self, Standing::Done | Standing::Failed(_))
+    }
+}
+
 /// Why a task is the one for a machine's file, from the strongest reason to the weakest.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Match {
@@ -124,6 +130,12 @@ impl Lister {
         task
     }
 
+    /// Makes a task that [`list`](Lister::list) has returned wait again.
+    pub fn reopen(&self, task: &mut Task, item: Item<'_>) {
+        task.reset();
+        self.enter(task, item);
+    }
+
     /// Claims a task that [`list`](Lister::list) has returned.
     pub fn claim(&self, task: &mut Task, item: Item<'_>) {
         self.enter(task, item);
@@ -199,7 +211,7 @@ impl Lister {
     }
 
     /// Puts this worker's listing in the place of those that it replaces.
-    pub fn enter(&self, task: &mut Task, item: Item<'_>) {
+    fn enter(&self, task: &mut Task, item: Item<'_>) {
         let (listings, file) = (
             &mut task.listings,
             item.input.map(|input| input.fingerprint),
@@ -287,6 +299,12 @@ impl Lister {
         self.peers(task)
             .any(|peer| handicap(peer.file.is_none(), &peer.host, peer.worker) < own)
     }
+}
+
+/// Returns true if a finished task can run again on this machine, because its file has been neither removed nor edited.
+pub(super) fn is_repeatable(task: &Task, item: Item<'_>) -> bool {
+    task.run().is_some_and(|run| run.altered.is_none())
+        && (task.file.is_none() || item.input.is_some())
 }
 
 /// Returns true if a task has finished on a machine on which its name was no file. Format 1 does not know that.

@@ -64,6 +64,8 @@ pub enum State {
 pub struct Run {
     /// The id of the worker's session.
     pub session: String,
+    /// The number that the plan has given to that worker. Format 1 has 0.
+    pub(super) worker: u64,
     /// The position of the command in [`Plan::commands`](super::Plan::commands). Format 1 has none.
     pub command: Option<usize>,
     /// The start in milliseconds since 1970.
@@ -276,6 +278,14 @@ impl Task {
     }
 }
 
+impl Run {
+    /// Returns true if the command has succeeded and printed nothing. Such a result holds for each name of a group.
+    pub fn is_silent_success(&self) -> bool {
+        let is_empty = |output: &Output| output.stdout == 0 && output.stderr == 0;
+        self.failure.is_none() && self.output.as_ref().is_some_and(is_empty)
+    }
+}
+
 impl Failure {
     /// Returns a failure in which the command has neither exited nor died of a signal.
     pub fn without_status(reason: String) -> Failure {
@@ -330,11 +340,11 @@ mod tests {
             r#"2 {"order":[1,7],"tasks":[{"state":"waiting","listings":[{"worker":1,"host":"a","directory":0}]},"#,
             r#"{"state":{"running":{"session":"a:1:f","origin":5}},"listings":[]},"#,
             r#"{"state":{"abandoned":"a:1:f"},"listings":[]},"#,
-            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#"{"state":{"finished":{"session":"b:1:f","worker":2,"command":0,"started":1,"millis":2,"#,
             r#""output":{"stdout":1,"stderr":0,"kept":{"here":"\n"}}}},"listings":[]},"#,
-            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#"{"state":{"finished":{"session":"b:1:f","worker":2,"command":0,"started":1,"millis":2,"#,
             r#""output":{"stdout":1,"stderr":0,"kept":"nowhere"}}},"listings":[]},"#,
-            r#"{"state":{"finished":{"session":"b:1:f","command":0,"started":1,"millis":2,"#,
+            r#"{"state":{"finished":{"session":"b:1:f","worker":2,"command":0,"started":1,"millis":2,"#,
             r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
             r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":{"id":4,"hash":5}}},"#,
             r#""group":{"id":8,"size":2},"altered":9}},"failures":1,"#,

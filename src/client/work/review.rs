@@ -1,6 +1,6 @@
 //! Finds the finished tasks that are outdated, where that takes the records of the whole job.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::files::Input;
 use super::job::Job;
@@ -43,5 +43,42 @@ impl Editors {
         {
             run.altered = None;
         }
+    }
+}
+
+/// The groups whose result is partly outdated, because one of their tasks has lost that result.
+pub(super) struct BrokenGroups {
+    ids: BTreeSet<u64>,
+    /// The names that still have such a result.
+    pub names: HashSet<Vec<u8>>,
+}
+
+impl BrokenGroups {
+    /// Leaves out the groups of running workers, which may be half recorded.
+    pub fn find(job: &Job) -> Result<BrokenGroups, Error> {
+        let (plan, mut incomplete) = (job.plan()?, BTreeMap::<u64, Vec<Vec<u8>>>::new());
+        job.for_each_record(|name, record| {
+            for run in record.tasks.iter().filter_map(Task::run) {
+                if let Some(group) = &run.group
+                    && !run.is_silent_success()
+                    && !plan.is_alive(run.worker)
+                {
+                    let names = incomplete.entry(group.id).or_default();
+                    names.push(name.into());
+                    if names.len() == group.size {
+                        incomplete.remove(&group.id);
+                    }
+                }
+            }
+        })?;
+        Ok(BrokenGroups {
+            ids: incomplete.keys().copied().collect(),
+            names: incomplete.into_values().flatten().collect(),
+        })
+    }
+
+    pub fn contain(&self, task: &Task) -> bool {
+        let group = task.run().and_then(|run| run.group.as_ref());
+        group.is_some_and(|group| self.ids.contains(&group.id))
     }
 }

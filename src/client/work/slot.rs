@@ -65,6 +65,8 @@ pub(super) struct Shift<'a> {
     pub job: &'a Job,
     pub outages: &'a Outages,
     pub session: &'a Session,
+    /// The number of the worker.
+    pub worker: u64,
     /// The position of the command in the plan.
     pub command: usize,
     pub retries: u32,
@@ -167,6 +169,7 @@ impl Shift<'_> {
         slot.publish(attempt, output.kept == Kept::Nowhere)?;
         Ok(Verdict::Finish(Box::new(Run {
             session: self.session.id.clone(),
+            worker: self.worker,
             command: Some(self.command),
             started: started.as_millis() as u64,
             millis,

@@ -14,12 +14,12 @@ use super::backlog::{Backlog, Entry, Progress};
 use super::clerk::{Clerk, Office};
 use super::desk::Desk;
 use super::files::Files;
-use super::job::{Job, Stored};
-use super::listing::{Lister, Priority, Standing};
+use super::job::{BATCH, Job, Stored};
+use super::listing::{Lister, Priority, Standing, is_repeatable};
 use super::outages::Outages;
 use super::plan::{Command, Halt, Plan};
 use super::record::{Record, Task, values};
-use super::review::Editors;
+use super::review::{BrokenGroups, Editors};
 use super::session::{self, Session};
 use super::slot::{Shift, Slot};
 use crate::base::error::Error;
@@ -155,7 +155,7 @@ impl Worker {
                 input.fingerprint.digest = files.digest(|| false);
                 (standing, _) = self.list(&lister, &mut stored.record, &entry);
             }
-            if !matches!(standing, Standing::Done | Standing::Failed(_)) {
+            if !standing.is_finished() {
                 unfinished.push(entry.name.to_vec());
             }
         }
@@ -187,8 +187,7 @@ impl Worker {
         }
         let task = lister.list(record, entry.item());
         if self.settings.resets_failed && task.failure().is_some() {
-            task.reset_if_failed();
-            lister.enter(task, entry.item());
+            lister.reopen(task, entry.item());
         }
         (lister.standing(task, entry.item()), task)
     }
@@ -207,12 +206,55 @@ impl Worker {
     }
 
     /// Declares that the list has ended.
-    pub fn close(&self) {
+    ///
+    /// # Errors
+    /// Fails if the store refuses a call or stays unavailable.
+    pub fn close(&self) -> Result<(), Error> {
+        let has_skipped = self.progress().finished_earlier > 0;
+        if has_skipped && self.settings.command.group > 1 {
+            self.reopen_broken_groups()?;
+        }
         // After a stop, `add` has dropped its names.
         if !self.office.outages.stop.is_requested() {
             self.office.backlog.lock().close();
         }
         self.office.desk.wake_clerk();
+        Ok(())
+    }
+
+    /// Queues the tasks on the list that have shared a result with a task that runs again.
+    fn reopen_broken_groups(&self) -> Result<(), Error> {
+        let Office {
+            job,
+            outages,
+            backlog,
+            ..
+        } = &self.office;
+        let broken = outages.retry(|| BrokenGroups::find(job))?;
+        let Some(lister) = self.lister() else {
+            return Ok(());
+        };
+        let members = backlog.lock().take_finished(&broken.names);
+        for batch in members.chunks(BATCH) {
+            let names = Vec::from_iter(batch.iter().map(|(entry, _)| &entry.name[..]));
+            let reopen = |at: usize, record: &mut Record| {
+                let item = batch[at].0.item();
+                let task = lister.list(record, item);
+                if broken.contain(task) && is_repeatable(task, item) {
+                    lister.reopen(task, item);
+                }
+                lister.standing(task, item)
+            };
+            let standings = outages.retry(|| job.change_all(&names, job.read(&names)?, reopen))?;
+            let mut backlog = backlog.lock();
+            for ((entry, _), standing) in batch.iter().zip(standings) {
+                if !standing.is_finished() {
+                    backlog.uncount_earlier();
+                }
+                backlog.put_back(entry.clone(), standing);
+            }
+        }
+        Ok(())
     }
 
     /// Makes [`run`](Worker::run) stop the running tasks, give them back, and return.
@@ -325,6 +367,7 @@ impl Worker {
             job,
             outages,
             session,
+            worker: lister.worker,
             command: lister.plan.commands.len() - 1,
             retries: self.settings.retries,
             max_output: self.settings.max_output,

@@ -104,17 +104,15 @@ pub fn run(
 /// Returns false if a command line has had a name that has run again since, so that its result is partly outdated.
 fn check_groups(lines: &[Finished<'_>]) -> bool {
     let is_outdated = |line: &&Finished<'_>| {
-        line.run
-            .group
-            .as_ref()
-            .is_some_and(|group| line.tasks < group.size)
+        let group = line.run.group.as_ref();
+        group.is_some_and(|group| line.tasks < group.size) && !line.run.is_silent_success()
     };
     let Some(line) = lines.iter().find(is_outdated) else {
         return true;
     };
     error!(
-        "the result of {} includes an outdated one, of a name that shared its command (-n) and has run again; for \
-         clean results, use --forget and run the job again",
+        "the result of {} includes an outdated one, of a name that shared its command (-n) and has run again; run \
+         the job again where its file is, or start over with --forget",
         shown(&line.values.join(&0))
     );
     false

@@ -209,9 +209,11 @@ fn work(
         options.ttl,
     );
     let lister = worker.clone();
-    spawn(move || match list.read(|names| lister.add(names)) {
-        Ok(()) => lister.close(),
-        Err(error) => lister.fail(error),
+    spawn(move || {
+        let listed = list.read(|names| lister.add(names));
+        if let Err(error) = listed.and_then(|()| lister.close()) {
+            lister.fail(error);
+        }
     })?;
     let shared = (
         worker.clone(),

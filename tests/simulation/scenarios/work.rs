@@ -104,7 +104,7 @@ fn work(
     let (lister, names) = (worker.clone(), list.map(|name| name.to_string().into()));
     let add = move || {
         lister.add(names.collect()).unwrap();
-        lister.close();
+        lister.close().unwrap();
     };
     thread::Builder::new().spawn(add).unwrap();
     worker.run(slots).map(drop)
