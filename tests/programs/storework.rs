@@ -182,6 +182,20 @@ fn a_group_that_cannot_run_again_is_reported_as_outdated() {
 }
 
 #[test]
+fn a_resumed_job_prints_what_a_killed_worker_was_holding_back() {
+    for (options, runs) in [("", "1\n"), ("--max-output 0", "2\n")] {
+        let shell = with_task("echo >>$1.runs; [ $1 != b -o -e go ] || sleep 100; echo $1");
+        let work = format!("storework -j 2 -k --ttl 2s {options} job -- sh task ::: a b c");
+        let lines = format!(
+            "{work} >first & await first
+            poll sh -c 'storework --status job | grep -q \"2 of 3\" && ! storeget storework/job/task/a | grep held'
+            kill -9 $!; wait $! || touch go; cat first; echo then; {work}; {work}; wc -l <c.runs"
+        );
+        assert_eq!(shell.script(0, &lines).0, format!("a\nthen\nb\nc\n{runs}"));
+    }
+}
+
+#[test]
 fn a_job_is_unfinished_if_a_list_was_cut_short() {
     let shell = Shell::new();
     let lines = "mkfifo list; exec 3<>list; storework job -- true <list & echo a >&3

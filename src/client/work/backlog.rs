@@ -74,12 +74,21 @@ pub(super) struct Backlog {
     queue: BTreeSet<(Priority, usize)>,
     elsewhere: BTreeSet<usize>,
     failed: BTreeMap<usize, Task>,
+    /// The finished tasks whose outputs may be held back, if the worker holds any back.
+    unprinted: Option<BTreeSet<usize>>,
     /// The counts that no collection has.
     counts: Progress,
     done: usize,
 }
 
 impl Backlog {
+    pub fn new(holds_output: bool) -> Backlog {
+        Backlog {
+            unprinted: holds_output.then(BTreeSet::new),
+            ..Backlog::default()
+        }
+    }
+
     /// Returns entries for the names that were not listed before. Fails if the list has become too large.
     pub fn admit(&mut self, names: Vec<Vec<u8>>) -> Result<Vec<Entry>, Error> {
         let mut entries = Vec::new();
@@ -157,6 +166,13 @@ impl Backlog {
         self.take(Vec::from_iter(wanted.map(|(entry, _)| entry.position)))
     }
 
+    /// Returns up to `count` tasks before the position `end` that have finished since the last such call.
+    pub fn take_unprinted(&mut self, end: usize, count: usize) -> Vec<Entry> {
+        let unprinted = self.unprinted.iter_mut();
+        let positions = unprinted.flat_map(|all| all.extract_if(..end, |_| true));
+        Vec::from_iter(positions.take(count).map(|at| self.entries[at].0.clone()))
+    }
+
     /// Notes that a task from an earlier run is not skipped after all.
     pub fn uncount_earlier(&mut self) {
         let counts = &mut self.counts;
@@ -215,6 +231,8 @@ impl Backlog {
         let first = &mut self.counts.first_unfinished;
         if !matches!(place, Place::Done | Place::Failed) {
             *first = position.min(*first);
+        } else if let Some(unprinted) = &mut self.unprinted {
+            unprinted.insert(position);
         }
         while let Some((_, Place::Done | Place::Failed)) = self.entries.get(*first) {
             *first += 1;

@@ -165,7 +165,7 @@ impl Lister {
     }
 
     /// Returns the position of the task that is for this machine's file, if there is one.
-    fn choose(&self, record: &Record, item: Item<'_>) -> Option<usize> {
+    pub fn choose(&self, record: &Record, item: Item<'_>) -> Option<usize> {
         let is_new_here = record
             .tasks
             .iter()

@@ -20,7 +20,7 @@
 //! |---|---|
 //! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
 //! | `listing`, `review`, `backlog` | Decide which task is a worker's file, and which task runs next. |
-//! | `job`, `output`, `session`, `outages` | Call the store. |
+//! | `job`, `output`, `holding`, `session`, `outages` | Call the store. |
 //! | `worker`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
 mod backlog;
@@ -28,6 +28,7 @@ mod clerk;
 mod desk;
 mod files;
 mod halting;
+mod holding;
 mod job;
 mod listing;
 mod outages;
@@ -41,6 +42,7 @@ mod slot;
 mod worker;
 
 pub use self::backlog::Progress;
+pub use self::holding::{Holding, Inherited};
 pub use self::job::{Adoption, Job, JobStatus, NamedTasks};
 pub use self::outages::Outages;
 pub use self::output::Captured;

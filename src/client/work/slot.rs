@@ -71,6 +71,7 @@ pub(super) struct Shift<'a> {
     pub command: usize,
     pub retries: u32,
     pub max_output: u64,
+    pub holds_output: bool,
     pub has_warned: AtomicBool,
 }
 
@@ -127,9 +128,10 @@ impl Shift<'_> {
         let began = Instant::now();
         let verdict = self.attempt(&attempt, slot)?;
         let time = began.elapsed();
-        for mut entry in entries {
+        for (at, mut entry) in entries.into_iter().enumerate() {
             let mut verdict = verdict.clone();
             if let Verdict::Finish(run) = &mut verdict {
+                run.is_held &= at == 0;
                 run.altered = self.altered_stamp(&entry);
                 if entry.input.is_some_and(|input| input.deserves_digest(time)) {
                     self.add_digest(&mut entry);
@@ -174,6 +176,7 @@ impl Shift<'_> {
             started: started.as_millis() as u64,
             millis,
             failure,
+            is_held: self.holds_output && output.stdout + output.stderr > 0,
             output: Some(output),
             group: (attempt.names.len() > 1).then(|| Group {
                 id: random_bits() as u64,

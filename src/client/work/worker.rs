@@ -14,6 +14,7 @@ use super::backlog::{Backlog, Entry, Progress};
 use super::clerk::{Clerk, Office};
 use super::desk::Desk;
 use super::files::Files;
+use super::holding::{Holding, Inherited};
 use super::job::{BATCH, Job, Stored};
 use super::listing::{Lister, Priority, Standing, is_repeatable};
 use super::outages::Outages;
@@ -44,6 +45,8 @@ pub struct Settings {
     pub resets_failed: bool,
     /// The most bytes of output that the store keeps for the job.
     pub max_output: u64,
+    /// Given if the slots hold their outputs back until [`Worker::print_held`] asks for them.
+    pub holding: Option<Holding>,
     /// How long a call is repeated before the worker gives up.
     pub max_outage: Duration,
     /// True if [`Worker::progress`] should keep up with the work of others, which costs reads.
@@ -69,7 +72,7 @@ impl Worker {
             office: Office {
                 job,
                 outages: Outages::new(settings.max_outage),
-                backlog: Mutex::new(Backlog::default()),
+                backlog: Mutex::new(Backlog::new(settings.holding.is_some())),
                 desk: Desk::new(),
                 lister: Mutex::new(None),
             },
@@ -186,7 +189,11 @@ impl Worker {
             earlier.for_each(|task| editors.judge(task, input));
         }
         let task = lister.list(record, entry.item());
-        if self.settings.resets_failed && task.failure().is_some() {
+        let holding = self.settings.holding.as_ref();
+        let is_lost = holding.is_some_and(|holding| holding.is_lost(task));
+        if self.settings.resets_failed && task.failure().is_some()
+            || is_lost && is_repeatable(task, entry.item())
+        {
             lister.reopen(task, entry.item());
         }
         (lister.standing(task, entry.item()), task)
@@ -270,6 +277,24 @@ impl Worker {
     pub fn fail(&self, error: Error) {
         self.error.lock().get_or_insert(error);
         self.stop();
+    }
+
+    /// Has the held outputs before the position `end` printed, and records that. `print` is called with some inherited
+    /// outputs and a position. It must print these and the slots' outputs before that position, in their order.
+    ///
+    /// # Errors
+    /// Fails if `print` does, or if the store refuses a call or stays unavailable.
+    pub fn print_held(
+        &self,
+        end: usize,
+        outages: &Outages,
+        print: impl FnMut(Vec<Inherited>, usize) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let lister = self.office.lister.lock().clone();
+        match self.settings.holding.as_ref().zip(lister) {
+            Some((holding, lister)) => holding.print(&self.office, &lister, outages, end, print),
+            None => Ok(()),
+        }
     }
 
     /// Counts the tasks on the list.
@@ -371,6 +396,7 @@ impl Worker {
             command: lister.plan.commands.len() - 1,
             retries: self.settings.retries,
             max_output: self.settings.max_output,
+            holds_output: self.settings.holding.is_some(),
             has_warned: AtomicBool::new(false),
         };
         let mut clerk = Clerk::new(

@@ -208,6 +208,11 @@ impl Options {
     pub fn collects(&self) -> bool {
         self.wait || self.output || self.results.is_some() || self.joblog.is_some()
     }
+
+    /// Returns true if a worker holds outputs back until their turn. `--output` gets its order from the store.
+    pub fn holds_output(&self) -> bool {
+        self.keep_order && !self.output
+    }
 }
 
 fn time_limit(text: &str) -> Result<Duration, String> {

@@ -12,19 +12,20 @@ use log::{error, warn};
 use nix::errno::Errno;
 use nix::sys::signal::kill;
 use nix::unistd::Pid;
+use parking_lot::Mutex;
 
 use super::collect;
 use super::display::{self, Bar, shown};
 use super::list::List;
 use super::options::Options;
-use super::output::Printer;
+use super::output::{Printer, no_room};
 use super::slot::{self, ProcessSlot};
 use super::template::{Template, quoted};
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::client::work::{
-    Adoption, Command, Job, Outages, Plan, Session, Settings, Worker, values,
+    Adoption, Command, Holding, Inherited, Job, Outages, Plan, Session, Settings, Worker, values,
 };
 use crate::programs::cli;
 
@@ -80,6 +81,12 @@ pub fn run(
     if is_typed {
         warn!("reading names from the terminal, one per line; press Ctrl-D to finish");
     }
+    let holding = if options.holds_output() {
+        let plan = Outages::new(options.max_outage).retry(|| job.plan())?;
+        Some(Holding::new(plan, has_died))
+    } else {
+        None
+    };
     let bar = Bar::new();
     let settings = Settings {
         command,
@@ -88,6 +95,7 @@ pub fn run(
         retries: options.retries,
         resets_failed: options.retry_failed || options.change_command,
         max_output: options.max_output as u64,
+        holding,
         max_outage: options.max_outage,
         follows_progress: bar.is_visible() && !is_typed && !options.dry_run,
     };
@@ -198,7 +206,7 @@ fn work(
     options: &Options,
 ) -> Result<End, Error> {
     let mut printer = Printer::new(bar.0.clone(), options.tag);
-    if options.keep_order {
+    if options.holds_output() {
         printer.keep_order()?;
     }
     let (printer, has_ended) = (Arc::new(printer), Shutdown::new());
@@ -215,20 +223,24 @@ fn work(
             lister.fail(error);
         }
     })?;
+    // Only one thread at a time prints what is held. The worker's own patience ends when it stops.
+    let outages = Arc::new(Mutex::new(Outages::new(options.max_outage)));
     let shared = (
         worker.clone(),
         printer.clone(),
+        outages.clone(),
         bar.clone(),
         has_ended.clone(),
     );
     spawn(move || {
-        let (worker, printer, bar, has_ended) = shared;
+        let (worker, printer, outages, bar, has_ended) = shared;
         while !has_ended.wait_for(REDRAW_PAUSE) {
             let progress = worker.progress();
             if !bar.0.is_finished() {
                 bar.show_list(progress);
             }
-            if let Err(error) = printer.release(progress.first_unfinished) {
+            let end = progress.first_unfinished;
+            if let Err(error) = print_held(&worker, &printer, &outages.lock(), end) {
                 return worker.fail(error);
             }
         }
@@ -241,7 +253,12 @@ fn work(
     let result = worker.run(&mut slots);
     let start_error = slots.into_iter().find_map(|slot| slot.start_error);
     bar.finish();
-    let released = printer.release(usize::MAX);
+    let recorded = match result {
+        Ok(_) => print_held(worker, &printer, &outages.lock(), usize::MAX),
+        Err(_) => Ok(()),
+    };
+    // This machine's outputs are printed even without the store.
+    let released = recorded.and(printer.release(usize::MAX));
     has_ended.request();
     // After an interruption, the process ends here.
     drop(interruptible);
@@ -257,12 +274,41 @@ fn work(
     }
 }
 
+/// Prints the outputs before the position `end` that this worker or a dead one has held back.
+fn print_held(
+    worker: &Worker,
+    printer: &Printer,
+    outages: &Outages,
+    end: usize,
+) -> Result<(), Error> {
+    worker.print_held(end, outages, |inherited, end| {
+        for Inherited {
+            position,
+            names,
+            output,
+        } in inherited
+        {
+            let file = tempfile::tempfile().map_err(no_room)?;
+            match worker.job().outputs.fetch(&output, &file, outages)? {
+                Some(output) => printer.print(position, &Vec::from_iter(values(&names)), output)?,
+                None => error!("the output of {} has died with its worker", shown(&names)),
+            }
+        }
+        printer.release(end)
+    })
+}
+
+/// Returns true if a session belongs to a process on this host that has gone.
+fn has_died(session: &str) -> bool {
+    Session::local_process(session)
+        .is_some_and(|process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH))
+}
+
 /// Explains why a job that is resumed after a crash will pause before its last tasks.
 fn warn_about_dead_workers(job: &Job) {
-    let is_gone = |process| kill(Pid::from_raw(process), None) == Err(Errno::ESRCH);
     // If the store is unavailable, the worker says so and waits for it.
     for id in job.workers().unwrap_or_default() {
-        if Session::local_process(&id).is_some_and(is_gone) {
+        if has_died(&id) {
             warn!(
                 "the worker {id} seems to have died; its running tasks start again when its --ttl has passed"
             );
@@ -303,7 +349,7 @@ fn mention_skipped(worker: &Worker, job: &str, options: &Options) {
     } else if skipped > 0 {
         warn!("skipped {skipped} of {tasks}, which {job} had finished before");
     }
-    if skipped > 0 && options.keep_order && !options.output {
+    if skipped > 0 && options.holds_output() {
         warn!("--output prints the output of the earlier runs too");
     }
 }

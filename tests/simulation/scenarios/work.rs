@@ -132,6 +132,7 @@ impl Workers {
             retries: 2,
             resets_failed: false,
             max_output: 0,
+            holding: None,
             max_outage: ms(300_000),
             follows_progress: any(&[false, true]),
         }
