@@ -350,6 +350,14 @@ fn output_beyond_the_limit_is_printed_and_reported_but_never_cut() {
 }
 
 #[test]
+fn one_saved_output_does_not_pass_for_those_of_two_files_with_one_name() {
+    let lines =
+        "mkdir 1 2; echo a >1/f; echo b >2/f; (cd 1; storework --max-output 0 job -- cat ::: f)
+        cd 2; storework --max-output 0 --results out job -- cat ::: f";
+    Shell::new().says(4, lines, "no output of f");
+}
+
+#[test]
 fn the_output_of_a_replaced_result_is_freed() {
     let lines =
         "for count in 999 500; do seq $count >a; storework job -- cat ::: a >/dev/null; done

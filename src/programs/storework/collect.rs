@@ -39,6 +39,8 @@ struct Finished<'a> {
     tasks: usize,
     /// Its number among the different files with this name, from 1.
     file: usize,
+    /// The number of those files.
+    files: usize,
 }
 
 /// Makes sure that the results can be saved, before the work for them begins.
@@ -178,6 +180,7 @@ fn command_lines(tasks: &[NamedTasks]) -> Vec<Finished<'_>> {
                     run,
                     tasks: 0,
                     file: number,
+                    files: tasks.len(),
                 });
             }
             lines[at].values.extend(values(name));
@@ -231,7 +234,8 @@ fn fetch_outputs(
             .map(|output| job.outputs.fetch(output, &file, outages));
         let Some(output) = fetched.transpose()?.flatten() else {
             match folder {
-                Some(folder) if folder.has(line.run) && !options.output => {
+                // Workers save all files with one name in the same folder.
+                Some(folder) if line.files == 1 && folder.has(line.run) && !options.output => {
                     folder.save_number(number)?
                 }
                 _ => {
