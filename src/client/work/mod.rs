@@ -21,7 +21,7 @@
 //! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
 //! | `listing`, `review`, `backlog` | Decide which task is a worker's file, and which task runs next. |
 //! | `job`, `output`, `holding`, `session`, `outages` | Call the store. |
-//! | `worker`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
+//! | `worker`, `intake`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
 mod backlog;
 mod clerk;
@@ -29,6 +29,7 @@ mod desk;
 mod files;
 mod halting;
 mod holding;
+mod intake;
 mod job;
 mod listing;
 mod outages;

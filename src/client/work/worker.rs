@@ -10,25 +10,21 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::backlog::{Backlog, Entry, Progress};
+use super::backlog::{Backlog, Progress};
 use super::clerk::{Clerk, Office};
 use super::desk::Desk;
-use super::files::Files;
 use super::holding::{Holding, Inherited};
-use super::job::{BATCH, Job, Stored};
-use super::listing::{Lister, Priority, Standing, is_repeatable};
+use super::job::Job;
+use super::listing::Lister;
 use super::outages::Outages;
 use super::plan::{Command, Halt, Plan};
-use super::record::{Record, Task, values};
-use super::review::{BrokenGroups, Editors};
+use super::record::Task;
+use super::review::Editors;
 use super::session::{self, Session};
 use super::slot::{Shift, Slot};
 use crate::base::error::Error;
 use crate::hashing::rendezvous::hash;
-use crate::sys::{Condvar, Instant, Mutex, thread};
-
-/// Names are registered at least this often, however slow their files are to examine.
-const EXAMINATION_TIME: Duration = Duration::from_millis(200);
+use crate::sys::{Condvar, Mutex, thread};
 
 /// The options of a worker.
 #[derive(Debug, Clone)]
@@ -55,12 +51,12 @@ pub struct Settings {
 
 /// Works on the tasks of one list, together with the other workers of the job.
 pub struct Worker {
-    office: Office,
-    settings: Settings,
+    pub(super) office: Office,
+    pub(super) settings: Settings,
     /// Found when a record first needs them.
-    editors: OnceLock<Editors>,
+    pub(super) editors: OnceLock<Editors>,
     /// Notified when the office gets its first lister, and when the worker is stopped.
-    has_enrolled: Condvar,
+    pub(super) has_enrolled: Condvar,
     /// The error that has stopped the worker.
     error: Mutex<Option<Error>>,
 }
@@ -86,182 +82,6 @@ impl Worker {
     /// Returns the job.
     pub fn job(&self) -> &Job {
         &self.office.job
-    }
-
-    /// Appends names to the list. A name that is listed twice counts once. Waits until another thread has called
-    /// [`run`](Worker::run). Only one thread may add names.
-    ///
-    /// # Errors
-    /// Fails if the list is too large, or if the store refuses the names or stays unavailable.
-    pub fn add(&self, names: Vec<Vec<u8>>) -> Result<(), Error> {
-        let Office {
-            job,
-            outages,
-            backlog,
-            desk,
-            ..
-        } = &self.office;
-        let mut entries = backlog.lock().admit(names)?;
-        let mut records = self.read(&entries)?;
-        while !entries.is_empty()
-            && let Some(lister) = self.lister()
-        {
-            let (began, mut count) = (Instant::now(), 0);
-            for (entry, stored) in entries.iter_mut().zip(&records) {
-                entry.input = Files::among(values(&entry.name))
-                    .examine(lister.known(&stored.record, &entry.name));
-                count += 1;
-                if began.elapsed() > EXAMINATION_TIME {
-                    break;
-                }
-            }
-            let examined = Vec::from_iter(entries.drain(..count));
-            let read = Vec::from_iter(records.drain(..count));
-            let list = |at: usize, record: &mut Record| {
-                let (standing, task) = self.list(&lister, record, &examined[at]);
-                (standing, lister.is_alone(task))
-            };
-            let listed =
-                outages.retry(|| job.change_all(&names_of(&examined), read.clone(), list))?;
-            let mut backlog = backlog.lock();
-            for (entry, (standing, is_from_earlier_run)) in examined.into_iter().zip(listed) {
-                backlog.append(entry, standing, is_from_earlier_run);
-            }
-            desk.wake_clerk();
-        }
-        Ok(())
-    }
-
-    /// Returns the names that [`add`](Worker::add) would leave to be run. It writes nothing, and needs no session.
-    ///
-    /// # Errors
-    /// Fails in the same cases as `add`.
-    pub fn preview(&self, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
-        let Office {
-            job,
-            outages,
-            backlog,
-            ..
-        } = &self.office;
-        let entries = backlog.lock().admit(names)?;
-        let plan = outages.retry(|| job.plan())?;
-        let lister = new_lister(plan.newest + 1, String::new(), plan);
-        let read = self.read(&entries)?;
-        let mut unfinished = Vec::new();
-        for (mut entry, mut stored) in entries.into_iter().zip(read) {
-            let files = Files::among(values(&entry.name));
-            entry.input = files.examine(lister.known(&stored.record, &entry.name));
-            let (mut standing, _) = self.list(&lister, &mut stored.record, &entry);
-            if let (Standing::Queued(Priority::Compare), Some(input)) =
-                (&standing, &mut entry.input)
-            {
-                input.fingerprint.digest = files.digest(|| false);
-                (standing, _) = self.list(&lister, &mut stored.record, &entry);
-            }
-            if !standing.is_finished() {
-                unfinished.push(entry.name.to_vec());
-            }
-        }
-        Ok(unfinished)
-    }
-
-    /// Reads the records of new entries, and what else it takes to [`list`](Worker::list) them.
-    fn read(&self, entries: &[Entry]) -> Result<Vec<Stored>, Error> {
-        let Office { job, outages, .. } = &self.office;
-        let read = outages.retry(|| job.read(&names_of(entries)))?;
-        let needs_editors = |stored: &Stored| Editors::are_needed_for(&stored.record);
-        if self.editors.get().is_none() && read.iter().any(needs_editors) {
-            let editors = outages.retry(|| Editors::find(job))?;
-            self.editors.get_or_init(|| editors);
-        }
-        Ok(read)
-    }
-
-    fn list<'a>(
-        &self,
-        lister: &Lister,
-        record: &'a mut Record,
-        entry: &Entry,
-    ) -> (Standing, &'a Task) {
-        if let Some((editors, input)) = self.editors.get().zip(entry.input) {
-            // Workers that run together complete a task only once.
-            let earlier = record.tasks.iter_mut().filter(|task| lister.is_alone(task));
-            earlier.for_each(|task| editors.judge(task, input));
-        }
-        let task = lister.list(record, entry.item());
-        let holding = self.settings.holding.as_ref();
-        let is_lost = holding.is_some_and(|holding| holding.is_lost(task));
-        if self.settings.resets_failed && task.failure().is_some()
-            || is_lost && is_repeatable(task, entry.item())
-        {
-            lister.reopen(task, entry.item());
-        }
-        (lister.standing(task, entry.item()), task)
-    }
-
-    /// Waits for the first session. Returns `None` if the worker is stopped.
-    fn lister(&self) -> Option<Lister> {
-        let (mut lister, stop) = (self.office.lister.lock(), &self.office.outages.stop);
-        self.has_enrolled.wait_while(&mut lister, |lister| {
-            lister.is_none() && !stop.is_requested()
-        });
-        if stop.is_requested() {
-            None
-        } else {
-            lister.clone()
-        }
-    }
-
-    /// Declares that the list has ended.
-    ///
-    /// # Errors
-    /// Fails if the store refuses a call or stays unavailable.
-    pub fn close(&self) -> Result<(), Error> {
-        let has_skipped = self.progress().finished_earlier > 0;
-        if has_skipped && self.settings.command.group > 1 {
-            self.reopen_broken_groups()?;
-        }
-        // After a stop, `add` has dropped its names.
-        if !self.office.outages.stop.is_requested() {
-            self.office.backlog.lock().close();
-        }
-        self.office.desk.wake_clerk();
-        Ok(())
-    }
-
-    /// Queues the tasks on the list that have shared a result with a task that runs again.
-    fn reopen_broken_groups(&self) -> Result<(), Error> {
-        let Office {
-            job,
-            outages,
-            backlog,
-            ..
-        } = &self.office;
-        let broken = outages.retry(|| BrokenGroups::find(job))?;
-        let Some(lister) = self.lister() else {
-            return Ok(());
-        };
-        let members = backlog.lock().take_finished(&broken.names);
-        for batch in members.chunks(BATCH) {
-            let names = Vec::from_iter(batch.iter().map(|(entry, _)| &entry.name[..]));
-            let reopen = |at: usize, record: &mut Record| {
-                let item = batch[at].0.item();
-                let task = lister.list(record, item);
-                if broken.contain(task) && is_repeatable(task, item) {
-                    lister.reopen(task, item);
-                }
-                lister.standing(task, item)
-            };
-            let standings = outages.retry(|| job.change_all(&names, job.read(&names)?, reopen))?;
-            let mut backlog = backlog.lock();
-            for ((entry, _), standing) in batch.iter().zip(standings) {
-                if !standing.is_finished() {
-                    backlog.uncount_earlier();
-                }
-                backlog.put_back(entry.clone(), standing);
-            }
-        }
-        Ok(())
     }
 
     /// Makes [`run`](Worker::run) stop the running tasks, give them back, and return.
@@ -442,7 +262,7 @@ impl Worker {
     }
 }
 
-fn new_lister(worker: u64, session: String, plan: Plan) -> Lister {
+pub(super) fn new_lister(worker: u64, session: String, plan: Plan) -> Lister {
     let directory = env::current_dir().unwrap_or_default();
     Lister {
         worker,
@@ -451,8 +271,4 @@ fn new_lister(worker: u64, session: String, plan: Plan) -> Lister {
         directory: hash(directory.as_os_str().as_bytes()) as u32,
         plan,
     }
-}
-
-fn names_of(entries: &[Entry]) -> Vec<&[u8]> {
-    entries.iter().map(|entry| &entry.name[..]).collect()
 }
