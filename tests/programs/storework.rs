@@ -185,14 +185,83 @@ fn a_group_that_cannot_run_again_is_reported_as_outdated() {
 fn a_resumed_job_prints_what_a_killed_worker_was_holding_back() {
     for (options, runs) in [("", "1\n"), ("--max-output 0", "2\n")] {
         let shell = with_task("echo >>$1.runs; [ $1 != b -o -e go ] || sleep 100; echo $1");
-        let work = format!("storework -j 2 -k --ttl 2s {options} job -- sh task ::: a b c");
+        let work = format!("storework -j 2 -k $ttl {options} job -- sh task ::: a b c");
         let lines = format!(
-            "{work} >first & await first
-            poll sh -c 'storework --status job | grep -q \"2 of 3\" && ! storeget storework/job/task/a | grep held'
+            "ttl='--ttl 3s'; {work} >first & ttl=; await first
+            poll sh -c 'storework --status job | grep -q \"2 of 3\" && ! storeget storework/job/task/a | grep held_by'
             kill -9 $!; wait $! || touch go; cat first; echo then; {work}; {work}; wc -l <c.runs"
         );
         assert_eq!(shell.script(0, &lines).0, format!("a\nthen\nb\nc\n{runs}"));
     }
+}
+
+#[test]
+fn a_group_whose_output_was_lost_with_a_killed_worker_runs_again_as_a_whole() {
+    let shell = with_task("[ $1 != a -o -e go ] || sleep 100; echo $@");
+    let work = "storework -j 2 -n 2 -k $ttl --max-output 0 job -- sh task ::: a b c d";
+    let lines = format!(
+        "ttl='--ttl 3s'; {work} & ttl=; poll sh -c 'storework --status job | grep -q \"2 of 4\"'
+        kill -9 $!; wait $! || touch go; {work}"
+    );
+    assert_eq!(shell.script(0, &lines).0, "a b\nc d\n");
+}
+
+#[test]
+fn the_workers_that_outlive_a_killed_one_print_its_held_output_once() {
+    let shell = with_task("[ $1 != a -o -e go ] || sleep 100; echo $1");
+    let work = "storework -j 2 -k $ttl job -- sh task ::: a b c";
+    let lines = format!(
+        "has() {{ storework --status job | grep -c \"$2\" | grep -qx $1; }}
+        ttl='--ttl 3s'; {work} & first=$! ttl=; poll has 1 '2 of 3'
+        {work} >1 & {work} >2 & poll has 3 ^worker; kill -9 $first; wait $first || touch go; wait; sort 1 2"
+    );
+    assert_eq!(shell.script(0, &lines).0, "a\nb\nc\n");
+}
+
+#[test]
+fn a_worker_that_fails_does_not_leave_its_printed_output_to_the_next_one() {
+    let shell = with_task("[ $1 != a -o -e go ] || sleep 100; echo $1");
+    let work = "storework -j 2 -k job -- sh task";
+    let lines = format!(
+        "{{ echo a; echo b; poll sh -c 'storework --status job | grep -q \"1 of 2\"'
+        printf 'c\\0d\\n'; }} | {work} || :
+        touch go; {work} ::: a b"
+    );
+    assert_eq!(shell.script(0, &lines).0, "b\na\n");
+}
+
+#[test]
+fn a_job_that_is_interrupted_after_its_first_edit_does_not_repeat_that_edit() {
+    let shell = with_task("[ $1 = a -o -e go ] || sleep 100; echo x >>$1");
+    let work = "storework -j 1 job -- sh task ::: a b";
+    let lines = format!(
+        "touch a b; {work} & poll sh -c 'storework --status job | grep -q \"1 of 2\"'
+        kill $!; wait $! || touch go; {work}; cat a b"
+    );
+    assert_eq!(shell.script(0, &lines).0, "x\nx\n");
+}
+
+#[test]
+fn a_run_that_misses_a_shared_file_does_not_keep_its_old_result_alive() {
+    let lines =
+        "mkdir 1 2 3; on() (cd $1; storework job --shell 'cat {}; rm {}' ::: ../f >/dev/null)
+        echo old >f; on 1; on 1; on 2; echo newer >f; on 3; storework --output job";
+    assert_eq!(Shell::new().run(0, lines).0, "newer\n");
+}
+
+#[test]
+fn a_command_that_edits_its_files_and_fails_is_not_repeated() {
+    let work = "storework job --shell 'echo x >>{}; false' ::: a b || cat a b";
+    let lines = format!("touch a b; {work} >/dev/null; {work}");
+    assert_eq!(Shell::new().run(0, &lines).0, "x\nx\n");
+}
+
+#[test]
+fn a_link_in_a_shared_directory_may_lead_to_different_files() {
+    let lines = "mkdir 1 2; for machine in 1 2; do
+            echo $machine >$machine/own; ln -sf /proc/self/cwd/own f; (cd $machine; storework job -- cat ::: ../f)
+        done; storework --output job";
+    assert_eq!(Shell::new().run(0, lines).0, "1\n2\n1\n2\n");
 }
 
 #[test]
@@ -359,10 +428,18 @@ fn one_saved_output_does_not_pass_for_those_of_two_files_with_one_name() {
 
 #[test]
 fn the_output_of_a_replaced_result_is_freed() {
-    let lines =
-        "for count in 999 500; do seq $count >a; storework job -- cat ::: a >/dev/null; done
-        storelist storework/job/output/ | wc -l; storeget storework/job/output/bytes";
-    assert_eq!(Shell::new().run(0, lines).0, "2\n1892\n");
+    for (group, changed, left) in [
+        (1, "a", "3\n5780\n"),
+        (2, "a", "2\n5780\n"),
+        (2, "a b", "2\n3784\n"),
+    ] {
+        let work = format!("storework -n {group} job -- cat ::: a b >/dev/null");
+        let lines = format!(
+            "seq 999 | tee a >b; {work}; seq 500 | tee {changed} >/dev/null; {work}
+            storelist storework/job/output/ | wc -l; storeget storework/job/output/bytes"
+        );
+        assert_eq!(Shell::new().run(0, &lines).0, left, "{group} {changed}");
+    }
 }
 
 #[test]

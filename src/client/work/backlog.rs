@@ -16,7 +16,7 @@ const MAX_BYTES: u64 = 8 << 30;
 const BYTES_PER_NAME: u64 = 400;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Place {
+enum Stage {
     Queued(Priority),
     /// The clerk or a slot is responsible for the task, until [`Backlog::put_back`] is called.
     Taken,
@@ -68,7 +68,7 @@ pub struct Progress {
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    entries: Vec<(Entry, Place)>,
+    entries: Vec<(Entry, Stage)>,
     names: HashSet<Arc<[u8]>>,
     bytes: u64,
     queue: BTreeSet<(Priority, usize)>,
@@ -120,7 +120,7 @@ impl Backlog {
             self.counts.finished_earlier += 1;
             self.counts.from_earlier_runs += usize::from(is_from_earlier_run);
         }
-        self.entries.push((entry.clone(), Place::Taken));
+        self.entries.push((entry.clone(), Stage::Taken));
         self.put_back(entry, standing);
     }
 
@@ -148,7 +148,7 @@ impl Backlog {
 
     /// Hands out up to `count` queued tasks, from the position `first` on.
     pub fn take_queued(&mut self, first: usize, count: usize) -> Vec<(Entry, Standing)> {
-        let is_queued = |position: &usize| matches!(self.entries[*position].1, Place::Queued(_));
+        let is_queued = |position: &usize| matches!(self.entries[*position].1, Stage::Queued(_));
         let positions = first.max(self.counts.first_unfinished)..self.entries.len();
         self.take(Vec::from_iter(positions.filter(is_queued).take(count)))
     }
@@ -160,8 +160,8 @@ impl Backlog {
 
     /// Hands out the finished tasks that have one of these names.
     pub fn take_finished(&mut self, names: &HashSet<Vec<u8>>) -> Vec<(Entry, Standing)> {
-        let wanted = self.entries.iter().filter(|(entry, place)| {
-            matches!(place, Place::Done | Place::Failed) && names.contains(&entry.name[..])
+        let wanted = self.entries.iter().filter(|(entry, stage)| {
+            matches!(stage, Stage::Done | Stage::Failed) && names.contains(&entry.name[..])
         });
         self.take(Vec::from_iter(wanted.map(|(entry, _)| entry.position)))
     }
@@ -182,20 +182,20 @@ impl Backlog {
 
     fn take(&mut self, positions: Vec<usize>) -> Vec<(Entry, Standing)> {
         let take = |position: usize| {
-            let (entry, place) = &mut self.entries[position];
-            let standing = match std::mem::replace(place, Place::Taken) {
-                Place::Queued(priority) if self.queue.remove(&(priority, position)) => {
+            let (entry, stage) = &mut self.entries[position];
+            let standing = match std::mem::replace(stage, Stage::Taken) {
+                Stage::Queued(priority) if self.queue.remove(&(priority, position)) => {
                     Standing::Queued(priority)
                 }
-                Place::Elsewhere if self.elsewhere.remove(&position) => Standing::Elsewhere,
-                Place::Failed if let Some(task) = self.failed.remove(&position) => {
+                Stage::Elsewhere if self.elsewhere.remove(&position) => Standing::Elsewhere,
+                Stage::Failed if let Some(task) = self.failed.remove(&position) => {
                     Standing::Failed(Box::new(task))
                 }
-                Place::Done => {
+                Stage::Done => {
                     self.done -= 1;
                     Standing::Done
                 }
-                _ => unreachable!("a task is in the collection that its place names"),
+                _ => unreachable!("a task is in the collection that its stage names"),
             };
             (entry.clone(), standing)
         };
@@ -206,35 +206,35 @@ impl Backlog {
     pub fn put_back(&mut self, entry: Entry, standing: Standing) {
         let position = entry.position;
         assert!(
-            self.entries[position].1 == Place::Taken,
+            self.entries[position].1 == Stage::Taken,
             "only one thread has a task"
         );
-        let place = match standing {
+        let stage = match standing {
             Standing::Queued(priority) => {
                 self.queue.insert((priority, position));
-                Place::Queued(priority)
+                Stage::Queued(priority)
             }
             Standing::Elsewhere => {
                 self.elsewhere.insert(position);
-                Place::Elsewhere
+                Stage::Elsewhere
             }
             Standing::Failed(task) => {
                 self.failed.insert(position, *task);
-                Place::Failed
+                Stage::Failed
             }
             Standing::Done => {
                 self.done += 1;
-                Place::Done
+                Stage::Done
             }
         };
-        self.entries[position] = (entry, place);
+        self.entries[position] = (entry, stage);
         let first = &mut self.counts.first_unfinished;
-        if !matches!(place, Place::Done | Place::Failed) {
+        if !matches!(stage, Stage::Done | Stage::Failed) {
             *first = position.min(*first);
         } else if let Some(unprinted) = &mut self.unprinted {
             unprinted.insert(position);
         }
-        while let Some((_, Place::Done | Place::Failed)) = self.entries.get(*first) {
+        while let Some((_, Stage::Done | Stage::Failed)) = self.entries.get(*first) {
             *first += 1;
         }
     }

@@ -1,18 +1,18 @@
 //! `Holding`: keeps track of the outputs that `--keep-order` holds back, so that a crash does not lose them.
 //!
-//! Such a result is recorded as *held*, and is written once more when its output has been printed. A worker *inherits*
-//! the held results of the workers that had died when it started.
+//! The record of such a result names the worker that *holds* it, and is written once more when the output has been
+//! printed. If that worker dies, another one *inherits* the result by writing its own number there.
 
 use super::backlog::Entry;
 use super::clerk::Office;
-use super::job::{BATCH, Stored};
+use super::job::BATCH;
 use super::listing::Lister;
 use super::outages::Outages;
 use super::plan::Plan;
-use super::record::{Kept, Output, Record, State, Task};
+use super::record::{Kept, Output, Record, Run, State, Task};
 use crate::base::error::Error;
 
-/// Knows which workers have died.
+/// Knows which workers had died when this one started.
 #[derive(Debug, Clone)]
 pub struct Holding(Plan);
 
@@ -27,22 +27,24 @@ pub struct Inherited {
 }
 
 impl Holding {
-    /// `plan` is read before the worker starts. `has_died` tells the sessions that have only their locks left.
+    /// `plan` is read before the worker starts. `has_died` returns true for a session whose process is gone, although
+    /// its lock has not expired.
     pub fn new(mut plan: Plan, has_died: impl Fn(&str) -> bool) -> Holding {
         plan.sessions.retain(|id, _| !has_died(id));
         Holding(plan)
     }
 
-    /// Returns true if a task's output has died with its worker, because the store has not kept it.
-    pub(super) fn is_lost(&self, task: &Task) -> bool {
-        self.inherited(task)
-            .is_some_and(|output| output.kept == Kept::Nowhere)
+    pub(super) fn has_died(&self, worker: u64) -> bool {
+        !self.0.is_alive(worker)
     }
 
-    fn inherited<'a>(&self, task: &'a Task) -> Option<&'a Output> {
-        let run = task.run()?;
-        let is_inherited = run.is_held && !self.0.is_alive(run.worker);
-        run.output.as_ref().filter(|_| is_inherited)
+    /// Returns true if only a dead worker has had a task's output.
+    pub(super) fn is_lost(&self, task: &Task) -> bool {
+        task.run().is_some_and(|run| {
+            let is_nowhere = |output: &Output| output.kept == Kept::Nowhere;
+            run.held_by.is_some_and(|holder| self.has_died(holder))
+                && run.output.as_ref().is_some_and(is_nowhere)
+        })
     }
 
     /// See [`Worker::print_held`](super::Worker::print_held).
@@ -54,44 +56,57 @@ impl Holding {
         end: usize,
         mut print: impl FnMut(Vec<Inherited>, usize) -> Result<(), Error>,
     ) -> Result<(), Error> {
+        let change = |entries: &[&Entry], edit: &dyn Fn(&mut Run)| {
+            let names = Vec::from_iter(entries.iter().map(|entry| &entry.name[..]));
+            let edit = |at: usize, record: &mut Record| {
+                let task = lister.choose(record, entries[at].item())?;
+                let State::Finished(run) = &mut record.tasks[task].state else {
+                    return None;
+                };
+                edit(run);
+                Some(run.clone())
+            };
+            outages.retry(|| job.change_all(&names, job.read(&names)?, edit))
+        };
+        let own = Some(lister.worker);
         loop {
             let entries = backlog.lock().take_unprinted(end, BATCH);
             let Some(last) = entries.last() else {
                 return print(Vec::new(), end);
             };
-            let names = Vec::from_iter(entries.iter().map(|entry| &entry.name[..]));
-            let read = outages.retry(|| job.read(&names))?;
-            print(self.find(lister, &entries, &read), last.position + 1)?;
-            let mark = |at: usize, record: &mut Record| {
-                if let Some(task) = lister.choose(record, entries[at].item())
-                    && let State::Finished(run) = &mut record.tasks[task].state
-                    && (run.worker == lister.worker || !self.0.is_alive(run.worker))
-                {
-                    run.is_held = false;
+            let plan = outages.retry(|| job.plan())?;
+            let is_gone = |holder| self.has_died(holder) || !plan.is_alive(holder);
+            let runs = change(&Vec::from_iter(&entries), &|run| {
+                if run.held_by.is_some_and(is_gone) {
+                    run.held_by = own;
                 }
-            };
-            outages.retry(|| job.change_all(&names, read.clone(), mark))?;
+            })?;
+            let finished = entries.iter().zip(runs);
+            let finished = Vec::from_iter(finished.filter_map(|(entry, run)| Some((entry, run?))));
+            let held = finished.iter().filter(|(_, run)| run.held_by == own);
+            let inherited = held.clone().filter(|(_, run)| run.worker != lister.worker);
+            let inherited = inherited.filter_map(|(entry, run)| inherit(entry, run, &finished));
+            print(inherited.collect(), last.position + 1)?;
+            change(&Vec::from_iter(held.map(|(entry, _)| *entry)), &|run| {
+                run.held_by = run.held_by.filter(|holder| *holder != lister.worker);
+            })?;
         }
     }
+}
 
-    fn find(&self, lister: &Lister, entries: &[Entry], read: &[Stored]) -> Vec<Inherited> {
-        let tasks = entries.iter().zip(read).filter_map(|(entry, stored)| {
-            let at = lister.choose(&stored.record, entry.item())?;
-            Some((entry, &stored.record.tasks[at]))
-        });
-        let tasks = Vec::from_iter(tasks);
-        let group_of = |task: &Task| Some(task.run()?.group.as_ref()?.id);
-        let inherit = |(entry, task): &(&Entry, &Task)| {
-            let (output, group) = (self.inherited(task)?.clone(), group_of(task));
-            let members = tasks.iter().filter(|(other, task)| {
-                other.position == entry.position || group.is_some() && group_of(task) == group
-            });
-            Some(Inherited {
-                position: entry.position,
-                names: Vec::from_iter(members.map(|(member, _)| &member.name[..])).join(&0),
-                output,
-            })
-        };
-        tasks.iter().filter_map(inherit).collect()
-    }
+/// Describes the result of `entry`. The other names of its group are taken from `finished`.
+fn inherit(entry: &Entry, run: &Run, finished: &[(&Entry, Run)]) -> Option<Inherited> {
+    let names = if run.group.is_some() {
+        let members = finished
+            .iter()
+            .filter(|(_, other)| other.group == run.group);
+        Vec::from_iter(members.map(|(member, _)| &member.name[..])).join(&0)
+    } else {
+        entry.name.to_vec()
+    };
+    Some(Inherited {
+        position: entry.position,
+        names,
+        output: run.output.clone()?,
+    })
 }

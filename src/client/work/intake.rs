@@ -113,9 +113,9 @@ impl Worker {
         entry: &Entry,
     ) -> (Standing, &'a Task) {
         if let Some((editors, input)) = self.editors.get().zip(entry.input) {
-            // Workers that run together complete a task only once.
-            let earlier = record.tasks.iter_mut().filter(|task| lister.is_alone(task));
-            earlier.for_each(|task| editors.judge(task, input));
+            for task in &mut record.tasks {
+                editors.judge(task, input);
+            }
         }
         let task = lister.list(record, entry.item());
         let holding = self.settings.holding.as_ref();
@@ -166,7 +166,9 @@ impl Worker {
             backlog,
             ..
         } = &self.office;
-        let broken = outages.retry(|| BrokenGroups::find(job))?;
+        let holding = self.settings.holding.as_ref();
+        let has_died = |worker| holding.is_some_and(|holding| holding.has_died(worker));
+        let broken = outages.retry(|| BrokenGroups::find(job, has_died))?;
         let Some(lister) = self.lister() else {
             return Ok(());
         };
@@ -176,7 +178,7 @@ impl Worker {
             let reopen = |at: usize, record: &mut Record| {
                 let item = batch[at].0.item();
                 let task = lister.list(record, item);
-                if broken.contain(task) && is_repeatable(task, item) {
+                if broken.contains(task) && is_repeatable(task, item) {
                     lister.reopen(task, item);
                 }
                 lister.standing(task, item)

@@ -14,6 +14,7 @@ use crate::client::scan::Scan;
 use crate::client::{Conditional, RingClient};
 use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
+use crate::sys::Mutex;
 
 /// The start of the keys of all jobs.
 const PREFIX: &str = "storework/";
@@ -37,12 +38,23 @@ pub struct Job {
     plan_key: Vec<u8>,
     task_prefix: Vec<u8>,
     worker_prefix: Vec<u8>,
+    /// The outputs of the groups of which this process has replaced a result.
+    doubtful: Mutex<BTreeSet<Chunks>>,
     /// What the job's tasks have printed.
     pub outputs: Outputs,
 }
 
 /// A name, and a task for each different file that it stands for.
 pub type NamedTasks = (Vec<u8>, Vec<Task>);
+
+/// An output that is kept outside of the records.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Chunks {
+    id: u64,
+    size: u64,
+    /// True if several records name it.
+    is_shared: bool,
+}
 
 /// A record as it was read.
 #[derive(Clone)]
@@ -106,6 +118,7 @@ impl Job {
             plan_key: format!("{PREFIX}{name}/plan").into(),
             task_prefix: format!("{PREFIX}{name}/task/").into(),
             worker_prefix: format!("{PREFIX}{name}/worker/").into(),
+            doubtful: Mutex::new(BTreeSet::new()),
             outputs: Outputs::new(store.clone(), format!("{PREFIX}{name}/output/")),
             store,
         })
@@ -200,6 +213,7 @@ impl Job {
                 |_, record: &mut Record| record.tasks.iter_mut().for_each(Task::reset_if_failed);
             self.change_all(batch, self.read(batch)?, reset)?;
         }
+        self.free_group_outputs();
         Ok(Some(status.failed.len()))
     }
 
@@ -373,9 +387,13 @@ impl Job {
             match (outcome, &mut results[at]) {
                 (Conditional::Written(new), Some((_, version))) => {
                     *version = new;
-                    dropped
-                        .into_iter()
-                        .for_each(|(id, size)| self.outputs.delete(id, size));
+                    for chunks in dropped {
+                        if chunks.is_shared {
+                            self.doubtful.lock().insert(chunks);
+                        } else {
+                            self.outputs.delete(chunks.id, chunks.size);
+                        }
+                    }
                 }
                 (_, result) => *result = None,
             }
@@ -409,6 +427,24 @@ impl Job {
             }
         }
         Err(too_busy())
+    }
+
+    /// Frees the outputs of the groups that no record names any more. After a failure they stay until `--forget`.
+    pub(super) fn free_group_outputs(&self) {
+        let mut unused = std::mem::take(&mut *self.doubtful.lock());
+        if unused.is_empty() {
+            return;
+        }
+        let scanned = self.for_each_record(|_, record| {
+            for chunks in chunks_of(&record) {
+                unused.remove(&chunks);
+            }
+        });
+        if scanned.is_ok() {
+            for Chunks { id, size, .. } in unused {
+                self.outputs.delete(id, size);
+            }
+        }
     }
 
     /// Returns the `sessions` that still have their locks.
@@ -446,14 +482,17 @@ impl Job {
     }
 }
 
-/// Returns the ids and the sizes of the outputs that only this record names. A group's output is left out.
-fn chunks_of(record: &Record) -> BTreeSet<(u64, u64)> {
+fn chunks_of(record: &Record) -> BTreeSet<Chunks> {
     let mut chunks = BTreeSet::new();
     for run in record.tasks.iter().filter_map(Task::run) {
-        if let (None, Some(output)) = (&run.group, &run.output)
+        if let Some(output) = &run.output
             && let Kept::Chunks { id, .. } = output.kept
         {
-            chunks.insert((id, output.stdout + output.stderr));
+            chunks.insert(Chunks {
+                id,
+                size: output.stdout + output.stderr,
+                is_shared: run.group.is_some(),
+            });
         }
     }
     chunks

@@ -113,6 +113,9 @@ impl Lister {
         }
         if task.run().is_none() {
             task.file = task.file.or(file);
+        } else if file.is_none() && task.file.is_some() {
+            // A listing without the file would hide who has had it.
+            return task;
         } else if task
             .listings
             .iter()
@@ -176,7 +179,7 @@ impl Lister {
         matches.min().map(|(_, at)| at)
     }
 
-    /// `is_new_here` is true if this machine has not listed the name before.
+    /// `is_new_here` is true if this worker finds no listing of the name that it replaces.
     fn compare(&self, task: &Task, item: Item<'_>, is_new_here: bool) -> Option<Match> {
         let earlier = self.earlier(task, item);
         if task.run().is_some() && has_stamp(task, item) {
@@ -255,12 +258,13 @@ impl Lister {
     }
 
     /// Returns true for this worker's own listing, and for a listing from an earlier run on this machine or on one
-    /// that shares the file.
+    /// that shares the file. A later run may have seen a newer file than this worker knows of.
     fn replaces(&self, listing: &Listing, item: Item<'_>) -> bool {
         let files = listing.file.zip(item.input);
         let is_shared = files.is_some_and(|(file, own)| file.place == own.fingerprint.place);
         listing.worker == self.worker
             || (is_shared || self.is_machine_of(listing, item.name))
+                && listing.worker < self.worker
                 && !self.plan.is_alive(listing.worker)
     }
 
@@ -356,7 +360,7 @@ mod tests {
 
     const URGENT: Standing = Standing::Queued(Priority::Urgent);
 
-    /// Returns a worker. Those below 100 are running.
+    /// Returns a worker. Those below 10 have ended.
     fn worker(worker: u64, host: &str) -> Lister {
         Lister {
             worker,
@@ -365,7 +369,7 @@ mod tests {
             directory: 1,
             plan: Plan {
                 newest: 1_000,
-                sessions: (0..100)
+                sessions: (10..100)
                     .map(|number| (number.to_string(), number))
                     .collect(),
                 ..Plan::default()
@@ -385,7 +389,7 @@ mod tests {
         let fingerprint = Fingerprint {
             stamp,
             sample,
-            place: stamp,
+            place: 100 * stamp + sample,
             digest,
         };
         Item {
@@ -410,7 +414,7 @@ mod tests {
     /// Returns a record whose task an ended worker on the host `a` has finished.
     fn finished(item: Item<'_>, altered: Option<u64>) -> Record {
         let mut record = Record::default();
-        worker(100, "a").list(&mut record, item).state = State::Finished(Run {
+        worker(1, "a").list(&mut record, item).state = State::Finished(Run {
             altered,
             ..Run::default()
         });
@@ -431,7 +435,7 @@ mod tests {
             ("b", file(1, 2, None), URGENT, 2),
         ] {
             let mut record = finished(file(1, 1, None), None);
-            assert_eq!(list(&mut record, &worker(1, host), item), standing);
+            assert_eq!(list(&mut record, &worker(11, host), item), standing);
             assert_eq!(record.tasks.len(), tasks);
         }
     }
@@ -439,14 +443,28 @@ mod tests {
     #[test]
     fn a_result_stays_while_some_machine_has_the_old_file() {
         let mut record = finished(file(1, 1, None), None);
-        list(&mut record, &worker(101, "b"), file(5, 1, None));
-        assert_eq!(list(&mut record, &worker(1, "a"), file(2, 2, None)), URGENT);
+        list(&mut record, &worker(2, "b"), file(5, 1, None));
+        assert_eq!(
+            list(&mut record, &worker(11, "a"), file(2, 2, None)),
+            URGENT
+        );
         assert_eq!(record.tasks[0].hosts(), ["b"]);
-        list(&mut record, &worker(2, "b"), file(6, 2, None));
+        list(&mut record, &worker(12, "b"), file(6, 2, None));
         assert_eq!(
             (record.tasks.len(), record.tasks[0].hosts()),
             (1, vec!["a", "b"])
         );
+    }
+
+    #[test]
+    fn a_worker_that_has_seen_an_old_file_leaves_the_result_of_a_later_run() {
+        let (mut record, slow) = (Record::default(), worker(2, "a"));
+        slow.list(&mut record, file(1, 1, None));
+        let mut later = worker(3, "a");
+        later.plan.sessions.insert(slow.session.clone(), 2);
+        later.list(&mut record, file(2, 2, None)).state = State::Finished(Run::default());
+        list(&mut record, &slow, file(1, 1, None));
+        assert!(record.tasks[1].run().is_some());
     }
 
     #[test]
@@ -458,7 +476,7 @@ mod tests {
             (file(2, 1, Some(8)), URGENT),
         ] {
             let mut record = finished(file(1, 1, Some(7)), None);
-            assert_eq!(list(&mut record, &worker(1, "b"), item), standing);
+            assert_eq!(list(&mut record, &worker(11, "b"), item), standing);
         }
     }
 
@@ -467,16 +485,16 @@ mod tests {
         for host in ["a", "b"] {
             let mut record = finished(file(1, 1, None), Some(2));
             assert_eq!(
-                list(&mut record, &worker(1, host), file(2, 2, None)),
+                list(&mut record, &worker(11, host), file(2, 2, None)),
                 Standing::Done
             );
         }
         let (mut record, first, mut halfway) =
-            (Record::default(), worker(1, "a"), file(3, 3, None));
+            (Record::default(), worker(11, "a"), file(3, 3, None));
         first.claim(first.list(&mut record, file(1, 1, None)), file(1, 1, None));
         halfway.input.as_mut().unwrap().origin = 1;
         assert_eq!(
-            list(&mut record, &worker(2, "b"), halfway),
+            list(&mut record, &worker(12, "b"), halfway),
             Standing::Elsewhere
         );
     }
@@ -484,9 +502,9 @@ mod tests {
     #[test]
     fn a_machine_that_lacks_a_file_does_not_finish_its_task_for_a_machine_that_has_it() {
         let mut record = Record::default();
-        list(&mut record, &worker(1, "a"), file(1, 1, None));
+        list(&mut record, &worker(11, "a"), file(1, 1, None));
         assert_eq!(
-            list(&mut record, &worker(2, "b"), name(b"a")),
+            list(&mut record, &worker(12, "b"), name(b"a")),
             Standing::Elsewhere
         );
 
@@ -497,12 +515,15 @@ mod tests {
                 ..Run::default()
             },
         );
-        worker(100, "b").list(&mut record, name(b"a")).state = State::Finished(run);
+        worker(1, "b").list(&mut record, name(b"a")).state = State::Finished(run);
         assert_eq!(
-            list(&mut record, &worker(101, "c"), name(b"a")),
+            list(&mut record, &worker(2, "c"), name(b"a")),
             Standing::Done
         );
-        assert_eq!(list(&mut record, &worker(1, "a"), file(1, 1, None)), URGENT);
+        assert_eq!(
+            list(&mut record, &worker(11, "a"), file(1, 1, None)),
+            URGENT
+        );
         assert_eq!(record.tasks.len(), 1);
     }
 
@@ -510,19 +531,22 @@ mod tests {
     fn a_finished_task_of_format_1_stays_finished_until_its_file_changes() {
         let mut record = Record::decode(b"1 done 0 a:1:f").unwrap();
         assert_eq!(
-            list(&mut record, &worker(100, "a"), file(1, 1, None)),
+            list(&mut record, &worker(1, "a"), file(1, 1, None)),
             Standing::Done
         );
         assert_eq!(
-            list(&mut record, &worker(101, "b"), file(2, 2, None)),
+            list(&mut record, &worker(2, "b"), file(2, 2, None)),
             Standing::Done
         );
-        assert_eq!(list(&mut record, &worker(1, "a"), file(3, 3, None)), URGENT);
+        assert_eq!(
+            list(&mut record, &worker(11, "a"), file(3, 3, None)),
+            URGENT
+        );
     }
 
     #[test]
     fn each_task_has_one_owner_and_few_listings_however_many_workers_list_it() {
-        let workers = Vec::from_iter((0..30).map(|number| worker(number, &number.to_string())));
+        let workers = Vec::from_iter((10..40).map(|number| worker(number, &number.to_string())));
         let (mut shares, mut listings) = ([0; 30], 0);
         for number in 0..900_u32 {
             let (mut record, bytes) = (Record::default(), number.to_le_bytes());
@@ -532,7 +556,7 @@ mod tests {
             listings += record.tasks[0].listings.len();
             for worker in &workers {
                 if list(&mut record, worker, name(&bytes)) == Standing::Queued(Priority::Own) {
-                    shares[worker.worker as usize] += 1;
+                    shares[worker.worker as usize - 10] += 1;
                 }
             }
         }
@@ -547,20 +571,20 @@ mod tests {
     #[test]
     fn a_retry_goes_to_the_running_machine_on_which_it_has_failed_least() {
         let (mut record, retry) = (Record::default(), Standing::Queued(Priority::Retry(1)));
-        list(&mut record, &worker(1, "a"), name(b"a"));
-        list(&mut record, &worker(100, "ended"), name(b"a"));
+        list(&mut record, &worker(11, "a"), name(b"a"));
+        list(&mut record, &worker(1, "ended"), name(b"a"));
         (
             record.tasks[0].failures,
             record.tasks[0].listings[0].failures,
         ) = (1, 1);
-        assert_eq!(list(&mut record, &worker(1, "a"), name(b"a")), retry);
-        assert_eq!(list(&mut record, &worker(2, "b"), name(b"a")), retry);
+        assert_eq!(list(&mut record, &worker(11, "a"), name(b"a")), retry);
+        assert_eq!(list(&mut record, &worker(12, "b"), name(b"a")), retry);
         assert_eq!(
-            list(&mut record, &worker(1, "a"), name(b"a")),
+            list(&mut record, &worker(11, "a"), name(b"a")),
             Standing::Elsewhere
         );
         assert_eq!(
-            list(&mut record, &worker(3, "a"), name(b"a")),
+            list(&mut record, &worker(13, "a"), name(b"a")),
             Standing::Elsewhere
         );
     }

@@ -19,8 +19,8 @@
 //! | modules | job |
 //! |---|---|
 //! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
-//! | `listing`, `review`, `backlog` | Decide which task is a worker's file, and which task runs next. |
-//! | `job`, `output`, `holding`, `session`, `outages` | Call the store. |
+//! | `listing`, `backlog` | Decide which task is a worker's file, and which task runs next. |
+//! | `job`, `output`, `holding`, `review`, `session`, `outages` | Call the store. |
 //! | `worker`, `intake`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
 mod backlog;

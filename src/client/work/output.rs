@@ -158,7 +158,12 @@ impl Outputs {
     pub(super) fn delete(&self, id: u64, size: u64) {
         let keys = Vec::from_iter(self.chunks(id, size).map(|(key, _)| key));
         let deletions = Vec::from_iter(keys.iter().map(|key| (Key::new(key.as_bytes()), None)));
-        if self.store.write_many(&deletions).is_ok() {
+        // Two workers may free the output of one group.
+        if self
+            .store
+            .write_many(&deletions)
+            .is_ok_and(|existed| existed.first() == Some(&true))
+        {
             let _ = self.count(-(size as i64));
         }
     }

@@ -38,9 +38,12 @@ impl Place {
     pub fn of(files: &[(&Path, Metadata)]) -> Place {
         let (mut directories, mut devices) = (Xxh3Default::new(), Vec::new());
         for (path, file) in files {
-            // A link or a mount may lead from a shared directory to a local file.
+            // A mount may put a local file into a shared directory.
             devices.push(file.dev());
-            if let Ok(directory) = fs::metadata(Path::new(".").join(path).with_file_name(".")) {
+            if let Ok(directory) = path
+                .canonicalize()
+                .and_then(|path| path.with_file_name("").metadata())
+            {
                 // The top directories of different disks have the same inode.
                 let created = directory.created().unwrap_or(UNIX_EPOCH);
                 let age = created.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -72,7 +75,12 @@ fn export(mount: &str) -> Option<(u64, String)> {
     let (major, minor) = device.split_once(':')?;
     let device = nix::libc::makedev(major.parse().ok()?, minor.parse().ok()?) as u64;
     let is_export = source.starts_with("//") || !source.starts_with('/') && source.contains(":/");
-    is_export.then(|| (device, source.into()))
+    // A tunnel may lead to any server.
+    let server = source.trim_start_matches('/');
+    let is_tunnel = ["localhost", "127.", "[::1]"]
+        .iter()
+        .any(|own| server.starts_with(own));
+    (is_export && !is_tunnel).then(|| (device, source.into()))
 }
 
 #[cfg(test)]
@@ -85,6 +93,7 @@ mod tests {
             ("nfs4 files:/data", true),
             ("lustre 10.0.0.1@tcp:/scratch", true),
             ("cifs //files/data", true),
+            ("nfs4 127.0.0.1:/", false),
             ("ext4 /dev/sda1", false),
             ("xfs /dev/disk/by-path/pci-0000:00:/1", false),
             ("zfs tank/data", false),

@@ -80,9 +80,9 @@ pub struct Run {
     /// The tasks that have shared the command line, if there were several.
     #[serde(skip_serializing_if = "is_default")]
     pub group: Option<Group>,
-    /// True while the worker holds the output back. In a group, only the first task says so.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(super) is_held: bool,
+    /// The number of the worker that has yet to print the output. In a group, only the first task has it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) held_by: Option<u64>,
     /// The stamp of the file after the attempt, if it has changed during the attempt.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) altered: Option<u64>,
@@ -350,7 +350,7 @@ mod tests {
             r#"{"state":{"finished":{"session":"b:1:f","worker":2,"command":0,"started":1,"millis":2,"#,
             r#""failure":{"status":3,"signal":0,"reason":"exit status 3"},"#,
             r#""output":{"stdout":900,"stderr":0,"kept":{"chunks":{"id":4,"hash":5}}},"#,
-            r#""group":{"id":8,"size":2},"is_held":true,"altered":9}},"failures":1,"#,
+            r#""group":{"id":8,"size":2},"held_by":2,"altered":9}},"failures":1,"#,
             r#""file":{"stamp":1,"sample":2,"place":7,"digest":3},"#,
             r#""listings":[{"worker":2,"host":"b","directory":6,"#,
             r#""file":{"stamp":1,"sample":2,"place":7},"failures":1}]}]}"#,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::files::Input;
 use super::job::Job;
+use super::plan::Plan;
 use super::record::{Record, State, Task};
 use crate::base::error::Error;
 
@@ -11,22 +12,36 @@ use crate::base::error::Error;
 ///
 /// Nothing tells who has changed a file during its task. If it was another program, the task must run again. If it was
 /// the command, a resumed job must not edit every file twice. Such a command changes most of its files.
-pub(super) struct Editors(BTreeSet<Option<usize>>);
+pub(super) struct Editors {
+    commands: BTreeSet<Option<usize>>,
+    /// The plan before the tasks were counted. The count is not final for the workers that were running then.
+    plan: Plan,
+}
 
 impl Editors {
     pub fn find(job: &Job) -> Result<Editors, Error> {
-        let mut counts = BTreeMap::<_, (usize, usize)>::new();
+        let (plan, mut counts) = (job.plan()?, BTreeMap::<_, (usize, usize)>::new());
+        let mut has_unfinished = false;
         job.for_each_record(|_, record| {
             for task in &record.tasks {
-                if let Some(run) = task.run().filter(|run| run.failure.is_none()) {
+                has_unfinished |= task.run().is_none();
+                if let Some(run) = task.run() {
                     let (altered, unaltered) = counts.entry(run.command).or_default();
-                    *altered += usize::from(run.altered.is_some());
-                    *unaltered += usize::from(run.altered.is_none() && task.file.is_some());
+                    if run.altered.is_some() {
+                        *altered += 1;
+                    } else if run.failure.is_none() && task.file.is_some() {
+                        *unaltered += 1;
+                    }
                 }
             }
         })?;
-        counts.retain(|_, (altered, unaltered)| *altered > 1.max(*unaltered));
-        Ok(Editors(counts.into_keys().collect()))
+        // One change proves little, but an unfinished job is judged again when it has more results.
+        let least = if has_unfinished { 1 } else { 2 };
+        counts.retain(|_, (altered, unaltered)| altered > unaltered && *altered >= least);
+        Ok(Editors {
+            commands: counts.into_keys().collect(),
+            plan,
+        })
     }
 
     /// Returns true if a file of the record has changed during its task.
@@ -39,7 +54,8 @@ impl Editors {
     pub fn judge(&self, task: &mut Task, input: Input) {
         if let State::Finished(run) = &mut task.state
             && run.altered == Some(input.fingerprint.stamp)
-            && !self.0.contains(&run.command)
+            && !self.commands.contains(&run.command)
+            && !self.plan.is_alive(run.worker)
         {
             run.altered = None;
         }
@@ -54,14 +70,14 @@ pub(super) struct BrokenGroups {
 }
 
 impl BrokenGroups {
-    /// Leaves out the groups of running workers, which may be half recorded.
-    pub fn find(job: &Job) -> Result<BrokenGroups, Error> {
+    /// Leaves out the groups that may be half recorded, because their worker is alive and not known to have died.
+    pub fn find(job: &Job, has_died: impl Fn(u64) -> bool) -> Result<BrokenGroups, Error> {
         let (plan, mut incomplete) = (job.plan()?, BTreeMap::<u64, Vec<Vec<u8>>>::new());
         job.for_each_record(|name, record| {
             for run in record.tasks.iter().filter_map(Task::run) {
                 if let Some(group) = &run.group
                     && !run.is_silent_success()
-                    && !plan.is_alive(run.worker)
+                    && (!plan.is_alive(run.worker) || has_died(run.worker))
                 {
                     let names = incomplete.entry(group.id).or_default();
                     names.push(name.into());
@@ -77,7 +93,7 @@ impl BrokenGroups {
         })
     }
 
-    pub fn contain(&self, task: &Task) -> bool {
+    pub fn contains(&self, task: &Task) -> bool {
         let group = task.run().and_then(|run| run.group.as_ref());
         group.is_some_and(|group| self.ids.contains(&group.id))
     }

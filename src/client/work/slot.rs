@@ -131,7 +131,7 @@ impl Shift<'_> {
         for (at, mut entry) in entries.into_iter().enumerate() {
             let mut verdict = verdict.clone();
             if let Verdict::Finish(run) = &mut verdict {
-                run.is_held &= at == 0;
+                run.held_by = run.held_by.filter(|_| at == 0);
                 run.altered = self.altered_stamp(&entry);
                 if entry.input.is_some_and(|input| input.deserves_digest(time)) {
                     self.add_digest(&mut entry);
@@ -176,7 +176,8 @@ impl Shift<'_> {
             started: started.as_millis() as u64,
             millis,
             failure,
-            is_held: self.holds_output && output.stdout + output.stderr > 0,
+            held_by: (self.holds_output && output.stdout + output.stderr > 0)
+                .then_some(self.worker),
             output: Some(output),
             group: (attempt.names.len() > 1).then(|| Group {
                 id: random_bits() as u64,

@@ -132,11 +132,16 @@ impl Worker {
     }
 
     /// Runs tasks until every task on the list has finished on some machine, until the job is halted, or until the
-    /// worker is stopped. Returns the plan as the worker has last seen it.
+    /// worker is stopped. Returns the plan as the worker has last seen it. `conclude` is called at the end, with the
+    /// error if there is one, while the others still take this worker for alive.
     ///
     /// # Errors
     /// Fails if a slot does, if the job has another command, or if the store refuses a call or stays unavailable.
-    pub fn run(&self, slots: &mut [impl Slot]) -> Result<Plan, Error> {
+    pub fn run(
+        &self,
+        slots: &mut [impl Slot],
+        conclude: impl FnOnce(Option<&Error>),
+    ) -> Result<Plan, Error> {
         let Office { job, outages, .. } = &self.office;
         let (mut previous, mut plan) = (None, Plan::default());
         while !outages.stop.is_requested() {
@@ -154,7 +159,12 @@ impl Worker {
                 Err(error) => self.fail(error),
             }
         }
-        self.error.lock().take().map_or(Ok(plan), Err)
+        let error = self.error.lock().take();
+        conclude(error.as_ref());
+        if error.is_none() && self.progress().is_closed {
+            job.free_group_outputs();
+        }
+        error.map_or(Ok(plan), Err)
     }
 
     /// Enters a session into the plan. The first session also gets the worker its number, and applies its settings.

@@ -23,7 +23,7 @@ use crate::programs::cli;
 use crate::sys::Instant;
 
 /// The exit statuses if results are missing or outdated, and if tasks have not finished.
-const INCOMPLETE: u8 = 4;
+pub const INCOMPLETE: u8 = 4;
 const UNFINISHED: u8 = 6;
 
 const POLL_PAUSE: Duration = Duration::from_millis(100);
@@ -113,8 +113,8 @@ fn check_groups(lines: &[Finished<'_>]) -> bool {
         return true;
     };
     error!(
-        "the result of {} includes an outdated one, of a name that shared its command (-n) and has run again; run \
-         the job again where its file is, or start over with --forget",
+        "the result of {} includes an outdated one, of a name that shared its command (-n) and has run again; if \
+         another run does not repair that, start over with --forget",
         shown(&line.values.join(&0))
     );
     false

@@ -19,6 +19,7 @@ mod display;
 mod list;
 mod messages;
 mod options;
+mod ordered;
 mod output;
 mod placeholder;
 mod results;

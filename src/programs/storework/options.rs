@@ -92,8 +92,8 @@ pub struct Options {
     /// End the whole job early, as with now,fail=1
     ///
     /// The rule is `now` to stop the running tasks or `soon` to let them finish, then fail, success or done, and then
-    /// a number or a percentage of tasks. With a percentage, tasks start only when the list has ended. The job keeps the
-    /// rule until a worker gives another one, or `never`.
+    /// a number or a percentage of tasks. With a percentage, tasks start only when the list has ended. The job keeps
+    /// the rule until a worker gives another one, or `never`.
     #[arg(long, value_name = "RULE", alias = "halt-on-error")]
     pub halt: Option<Halt>,
 

@@ -18,14 +18,15 @@ use super::collect;
 use super::display::{self, Bar, shown};
 use super::list::List;
 use super::options::Options;
-use super::output::{Printer, no_room};
+use super::ordered::Ordered;
+use super::output::Printer;
 use super::slot::{self, ProcessSlot};
 use super::template::{Template, quoted};
 use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::client::work::{
-    Adoption, Command, Holding, Inherited, Job, Outages, Plan, Session, Settings, Worker, values,
+    Adoption, Command, Holding, Job, Outages, Plan, Session, Settings, Worker, values,
 };
 use crate::programs::cli;
 
@@ -39,7 +40,11 @@ const REDRAW_PAUSE: Duration = Duration::from_millis(100);
 
 /// How a worker has ended, unless the store or this machine has failed.
 enum End {
-    Worked(Plan),
+    /// `is_complete` is false if a dead worker's output was lost.
+    Worked {
+        plan: Plan,
+        is_complete: bool,
+    },
     CannotExecute(Errno),
 }
 
@@ -107,8 +112,8 @@ pub fn run(
         return dry_run(&worker, list, &template, options.max_args.into());
     }
     warn_about_dead_workers(worker.job());
-    let plan = match work(&worker, list, &template, &bar, options)? {
-        End::Worked(plan) => plan,
+    let (plan, is_complete) = match work(&worker, list, &template, &bar, options)? {
+        End::Worked { plan, is_complete } => (plan, is_complete),
         End::CannotExecute(Errno::ENOENT) => return Ok(ExitCode::from(127)),
         End::CannotExecute(_) => return Ok(ExitCode::from(126)),
     };
@@ -124,7 +129,12 @@ pub fn run(
     {
         warn!("{name}: {} done", counted(progress.listed, "task"));
     }
-    Ok(display::summarize(&failures, progress.listed, &plan))
+    let status = display::summarize(&failures, progress.listed, &plan);
+    Ok(if is_complete {
+        status
+    } else {
+        ExitCode::from(collect::INCOMPLETE)
+    })
 }
 
 /// Fails if the job belongs to another command.
@@ -223,26 +233,22 @@ fn work(
             lister.fail(error);
         }
     })?;
-    // Only one thread at a time prints what is held. The worker's own patience ends when it stops.
-    let outages = Arc::new(Mutex::new(Outages::new(options.max_outage)));
+    let ordered = Ordered::new(worker.clone(), printer.clone(), options.max_outage);
+    let ordered = Arc::new(Mutex::new(ordered));
     let shared = (
         worker.clone(),
-        printer.clone(),
-        outages.clone(),
+        ordered.clone(),
         bar.clone(),
         has_ended.clone(),
     );
     spawn(move || {
-        let (worker, printer, outages, bar, has_ended) = shared;
+        let (worker, ordered, bar, has_ended) = shared;
         while !has_ended.wait_for(REDRAW_PAUSE) {
             let progress = worker.progress();
             if !bar.0.is_finished() {
                 bar.show_list(progress);
             }
-            let end = progress.first_unfinished;
-            if let Err(error) = print_held(&worker, &printer, &outages.lock(), end) {
-                return worker.fail(error);
-            }
+            ordered.lock().print_until(progress.first_unfinished);
         }
     })?;
 
@@ -250,15 +256,19 @@ fn work(
     let mut slots = Vec::from_iter(
         (0..count).map(|_| ProcessSlot::new(options, template, &printer, open_files)),
     );
-    let result = worker.run(&mut slots);
+    let mut printed = Ok(true);
+    let result = worker.run(&mut slots, |error| {
+        bar.finish();
+        // After an error of the store, further calls would only delay the exit.
+        if matches!(error, None | Some(Error::Usage(_) | Error::Io(_))) {
+            let mut ordered = ordered.lock();
+            ordered.print_until(usize::MAX);
+            printed = ordered.outcome();
+        }
+    });
     let start_error = slots.into_iter().find_map(|slot| slot.start_error);
-    bar.finish();
-    let recorded = match result {
-        Ok(_) => print_held(worker, &printer, &outages.lock(), usize::MAX),
-        Err(_) => Ok(()),
-    };
     // This machine's outputs are printed even without the store.
-    let released = recorded.and(printer.release(usize::MAX));
+    let released = printer.release(usize::MAX);
     has_ended.request();
     // After an interruption, the process ends here.
     drop(interruptible);
@@ -268,34 +278,10 @@ fn work(
             Ok(End::CannotExecute(cause))
         }
         (result, _) => {
-            let plan = result?;
-            released.map(|()| End::Worked(plan))
+            let (plan, is_complete) = (result?, printed?);
+            released.map(|()| End::Worked { plan, is_complete })
         }
     }
-}
-
-/// Prints the outputs before the position `end` that this worker or a dead one has held back.
-fn print_held(
-    worker: &Worker,
-    printer: &Printer,
-    outages: &Outages,
-    end: usize,
-) -> Result<(), Error> {
-    worker.print_held(end, outages, |inherited, end| {
-        for Inherited {
-            position,
-            names,
-            output,
-        } in inherited
-        {
-            let file = tempfile::tempfile().map_err(no_room)?;
-            match worker.job().outputs.fetch(&output, &file, outages)? {
-                Some(output) => printer.print(position, &Vec::from_iter(values(&names)), output)?,
-                None => error!("the output of {} has died with its worker", shown(&names)),
-            }
-        }
-        printer.release(end)
-    })
 }
 
 /// Returns true if a session belongs to a process on this host that has gone.

@@ -107,7 +107,7 @@ fn work(
         lister.close().unwrap();
     };
     thread::Builder::new().spawn(add).unwrap();
-    worker.run(slots).map(drop)
+    worker.run(slots, |_| ()).map(drop)
 }
 
 impl Workers {
