@@ -107,6 +107,12 @@ fn a_file_that_changes_during_its_task_runs_again_unless_the_command_edits_most_
 }
 
 #[test]
+fn a_worker_warns_of_a_file_that_changes_during_its_task() {
+    let lines = "touch a; storework job --shell 'echo >>{}' ::: a";
+    Shell::new().says(0, lines, "a has changed while its task ran");
+}
+
+#[test]
 fn one_machine_replaces_the_result_of_a_file_that_it_shares_with_others() {
     let lines = "mkdir 1 2 3; on() (cd $1; storework job -- grep good ::: ../f); echo bad >f; on 1 || on 2 || :
         echo good >f; on 1; echo very good >f; on 3; storework --output job";
@@ -428,17 +434,21 @@ fn one_saved_output_does_not_pass_for_those_of_two_files_with_one_name() {
 
 #[test]
 fn the_output_of_a_replaced_result_is_freed() {
-    for (group, changed, left) in [
-        (1, "a", "3\n5780\n"),
-        (2, "a", "2\n5780\n"),
-        (2, "a b", "2\n3784\n"),
-    ] {
-        let work = format!("storework -n {group} job -- cat ::: a b >/dev/null");
+    let lines =
+        "for count in 999 500; do seq $count >a; storework job -- cat ::: a >/dev/null; done
+        storelist storework/job/output/ | wc -l; storeget storework/job/output/bytes";
+    assert_eq!(Shell::new().run(0, lines).0, "2\n1892\n");
+}
+
+#[test]
+fn the_output_of_a_replaced_group_is_freed() {
+    for (changed, left) in [("a", "2\n5780\n"), ("a b", "2\n3784\n")] {
+        let work = "storework -n 2 job -- cat ::: a b >/dev/null";
         let lines = format!(
             "seq 999 | tee a >b; {work}; seq 500 | tee {changed} >/dev/null; {work}
             storelist storework/job/output/ | wc -l; storeget storework/job/output/bytes"
         );
-        assert_eq!(Shell::new().run(0, &lines).0, left, "{group} {changed}");
+        assert_eq!(Shell::new().run(0, &lines).0, left, "{changed}");
     }
 }
 
