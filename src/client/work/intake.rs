@@ -6,10 +6,10 @@ use super::backlog::Entry;
 use super::clerk::Office;
 use super::files::Files;
 use super::job::{BATCH, Stored};
-use super::listing::{Lister, Priority, Standing, is_repeatable};
+use super::listing::{Lister, Standing, is_repeatable};
 use super::record::{Record, Task, values};
 use super::review::{BrokenGroups, Editors};
-use super::worker::{Worker, new_lister};
+use super::worker::Worker;
 use crate::base::error::Error;
 use crate::sys::Instant;
 
@@ -61,41 +61,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Returns the names that [`add`](Worker::add) would leave to be run. It writes nothing, and needs no session.
-    ///
-    /// # Errors
-    /// Fails in the same cases as `add`.
-    pub fn preview(&self, names: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
-        let Office {
-            job,
-            outages,
-            backlog,
-            ..
-        } = &self.office;
-        let entries = backlog.lock().admit(names)?;
-        let plan = outages.retry(|| job.plan())?;
-        let lister = new_lister(plan.newest + 1, String::new(), plan);
-        let read = self.read(&entries)?;
-        let mut unfinished = Vec::new();
-        for (mut entry, mut stored) in entries.into_iter().zip(read) {
-            let files = Files::among(values(&entry.name));
-            entry.input = files.examine(lister.known(&stored.record, &entry.name));
-            let (mut standing, _) = self.list(&lister, &mut stored.record, &entry);
-            if let (Standing::Queued(Priority::Compare), Some(input)) =
-                (&standing, &mut entry.input)
-            {
-                input.fingerprint.digest = files.digest(|| false);
-                (standing, _) = self.list(&lister, &mut stored.record, &entry);
-            }
-            if !standing.is_finished() {
-                unfinished.push(entry.name.to_vec());
-            }
-        }
-        Ok(unfinished)
+    pub(super) fn broken_groups(&self) -> Result<BrokenGroups, Error> {
+        let Office { job, outages, .. } = &self.office;
+        let holding = self.settings.holding.as_ref();
+        let has_died = |worker| holding.is_some_and(|holding| holding.has_died(worker));
+        outages.retry(|| BrokenGroups::find(job, has_died))
     }
 
     /// Reads the records of new entries, and what else it takes to [`list`](Worker::list) them.
-    fn read(&self, entries: &[Entry]) -> Result<Vec<Stored>, Error> {
+    pub(super) fn read(&self, entries: &[Entry]) -> Result<Vec<Stored>, Error> {
         let Office { job, outages, .. } = &self.office;
         let read = outages.retry(|| job.read(&names_of(entries)))?;
         let needs_editors = |stored: &Stored| Editors::are_needed_for(&stored.record);
@@ -106,7 +80,7 @@ impl Worker {
         Ok(read)
     }
 
-    fn list<'a>(
+    pub(super) fn list<'a>(
         &self,
         lister: &Lister,
         record: &'a mut Record,
@@ -166,9 +140,7 @@ impl Worker {
             backlog,
             ..
         } = &self.office;
-        let holding = self.settings.holding.as_ref();
-        let has_died = |worker| holding.is_some_and(|holding| holding.has_died(worker));
-        let broken = outages.retry(|| BrokenGroups::find(job, has_died))?;
+        let broken = self.broken_groups()?;
         let Some(lister) = self.lister() else {
             return Ok(());
         };
@@ -178,7 +150,7 @@ impl Worker {
             let reopen = |at: usize, record: &mut Record| {
                 let item = batch[at].0.item();
                 let task = lister.list(record, item);
-                if broken.contains(task) && is_repeatable(task, item) {
+                if broken.must_repeat(task, item) {
                     lister.reopen(task, item);
                 }
                 lister.standing(task, item)

@@ -38,7 +38,7 @@ pub struct Job {
     plan_key: Vec<u8>,
     task_prefix: Vec<u8>,
     worker_prefix: Vec<u8>,
-    /// The outputs of the groups of which this process has replaced a result.
+    /// The outputs of groups that have lost a result through this process. They may be unused now.
     doubtful: Mutex<BTreeSet<Chunks>>,
     /// What the job's tasks have printed.
     pub outputs: Outputs,

@@ -20,7 +20,7 @@
 //! |---|---|
 //! | `record`, `plan`, `files`, `place` | The stored values, and the fingerprints of files. |
 //! | `listing`, `backlog` | Decide which task is a worker's file, and which task runs next. |
-//! | `job`, `output`, `holding`, `review`, `session`, `outages` | Call the store. |
+//! | `job`, `output`, `holding`, `review`, `preview`, `session`, `outages` | Call the store. |
 //! | `worker`, `intake`, `clerk`, `halting`, `desk`, `slot` | The threads of a worker, and the queues between them. |
 
 mod backlog;
@@ -36,6 +36,7 @@ mod outages;
 mod output;
 mod place;
 mod plan;
+mod preview;
 mod record;
 mod review;
 mod session;
@@ -48,6 +49,7 @@ pub use self::job::{Adoption, Job, JobStatus, NamedTasks};
 pub use self::outages::Outages;
 pub use self::output::Captured;
 pub use self::plan::{Command, Event, Halt, Plan};
+pub use self::preview::Preview;
 pub use self::record::{Failure, Run, Task, values};
 pub use self::session::Session;
 pub use self::slot::{Attempt, Outcome, Slot};

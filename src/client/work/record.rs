@@ -282,10 +282,11 @@ impl Task {
 }
 
 impl Run {
-    /// Returns true if the command has succeeded and printed nothing. Such a result holds for each name of a group.
-    pub fn is_silent_success(&self) -> bool {
+    /// Returns the group, unless it has succeeded and printed nothing. Such a result holds for each of its names.
+    pub fn shared_result(&self) -> Option<&Group> {
         let is_empty = |output: &Output| output.stdout == 0 && output.stderr == 0;
-        self.failure.is_none() && self.output.as_ref().is_some_and(is_empty)
+        let is_silent = self.failure.is_none() && self.output.as_ref().is_some_and(is_empty);
+        self.group.as_ref().filter(|_| !is_silent)
     }
 }
 

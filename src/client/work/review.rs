@@ -1,9 +1,10 @@
-//! Finds the finished tasks that are outdated, where that takes the records of the whole job.
+//! Finds the outdated results that a single record does not show, by reading all records of the job.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::files::Input;
 use super::job::Job;
+use super::listing::{Item, is_repeatable};
 use super::plan::Plan;
 use super::record::{Record, State, Task};
 use crate::base::error::Error;
@@ -63,6 +64,7 @@ impl Editors {
 }
 
 /// The groups whose result is partly outdated, because one of their tasks has lost that result.
+#[derive(Default)]
 pub(super) struct BrokenGroups {
     ids: BTreeSet<u64>,
     /// The names that still have such a result.
@@ -75,8 +77,7 @@ impl BrokenGroups {
         let (plan, mut incomplete) = (job.plan()?, BTreeMap::<u64, Vec<Vec<u8>>>::new());
         job.for_each_record(|name, record| {
             for run in record.tasks.iter().filter_map(Task::run) {
-                if let Some(group) = &run.group
-                    && !run.is_silent_success()
+                if let Some(group) = run.shared_result()
                     && (!plan.is_alive(run.worker) || has_died(run.worker))
                 {
                     let names = incomplete.entry(group.id).or_default();
@@ -93,8 +94,18 @@ impl BrokenGroups {
         })
     }
 
-    pub fn contains(&self, task: &Task) -> bool {
+    /// Adds the groups that would break if a record changed from `before` to `after`.
+    pub fn foresee(&mut self, before: &Record, after: &Record) {
+        let ids = |record: &Record| {
+            let runs = record.tasks.iter().filter_map(Task::run);
+            BTreeSet::from_iter(runs.filter_map(|run| Some(run.shared_result()?.id)))
+        };
+        self.ids.extend(&ids(before) - &ids(after));
+    }
+
+    /// Returns true if a task belongs to one of the groups, and can run again on this machine.
+    pub fn must_repeat(&self, task: &Task, item: Item<'_>) -> bool {
         let group = task.run().and_then(|run| run.group.as_ref());
-        group.is_some_and(|group| self.ids.contains(&group.id))
+        group.is_some_and(|group| self.ids.contains(&group.id)) && is_repeatable(task, item)
     }
 }

@@ -106,8 +106,8 @@ pub fn run(
 /// Returns false if a command line has had a name that has run again since, so that its result is partly outdated.
 fn check_groups(lines: &[Finished<'_>]) -> bool {
     let is_outdated = |line: &&Finished<'_>| {
-        let group = line.run.group.as_ref();
-        group.is_some_and(|group| line.tasks < group.size) && !line.run.is_silent_success()
+        let group = line.run.shared_result();
+        group.is_some_and(|group| line.tasks < group.size)
     };
     let Some(line) = lines.iter().find(is_outdated) else {
         return true;

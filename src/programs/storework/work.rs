@@ -26,7 +26,7 @@ use crate::base::error::Error;
 use crate::base::plural::counted;
 use crate::base::shutdown::Shutdown;
 use crate::client::work::{
-    Adoption, Command, Holding, Job, Outages, Plan, Session, Settings, Worker, values,
+    Adoption, Command, Holding, Job, Outages, Plan, Preview, Session, Settings, Worker, values,
 };
 use crate::programs::cli;
 
@@ -185,7 +185,7 @@ fn dry_run(
     template: &Template,
     group: usize,
 ) -> Result<ExitCode, Error> {
-    let (mut names, mut status) = (Vec::new(), ExitCode::SUCCESS);
+    let mut status = ExitCode::SUCCESS;
     let mut print = |names: &[Vec<u8>]| {
         let mut lines = String::new();
         for names in names.chunks(group) {
@@ -199,11 +199,9 @@ fn dry_run(
         }
         cli::print(&[lines.as_bytes()])
     };
-    list.read(|batch| {
-        names.extend(worker.preview(batch)?);
-        print(names.drain(..names.len() - names.len() % group).as_slice())
-    })?;
-    print(&names)?;
+    let mut preview = Preview::new(worker)?;
+    list.read(|batch| print(&preview.add(batch)?))?;
+    print(&preview.finish())?;
     Ok(status)
 }
 
@@ -234,6 +232,7 @@ fn work(
         }
     })?;
     let ordered = Ordered::new(worker.clone(), printer.clone(), options.max_outage);
+    // The lock is held across calls, so that the last outputs cannot overtake earlier ones.
     let ordered = Arc::new(Mutex::new(ordered));
     let shared = (
         worker.clone(),

@@ -113,6 +113,15 @@ fn a_changed_file_makes_its_group_run_again_if_the_group_has_printed_something()
 }
 
 #[test]
+fn a_dry_run_shows_the_whole_group_of_a_changed_file() {
+    let work = "-n 2 job -- cat ::: a b c d";
+    let lines = format!(
+        "echo old | tee a b c >d; storework {work} >/dev/null; echo newer >b; storework --dry-run {work}"
+    );
+    assert_eq!(Shell::new().run(0, &lines).0, "cat a b\n");
+}
+
+#[test]
 fn a_group_that_cannot_run_again_is_reported_as_outdated() {
     let work = "storework --output -n 2 job -- cat ::: a b";
     Shell::new().says(
