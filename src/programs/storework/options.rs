@@ -118,7 +118,8 @@ pub struct Options {
 
     /// Print the output in the order of the list
     ///
-    /// A worker prints the tasks that it has run itself. Without a command, this is the same as --output.
+    /// A worker prints its own tasks, and what a dead worker was holding back. Without a command, this is the same as
+    /// --output.
     #[arg(short, long, help_heading = "Results", conflicts_with = "control")]
     pub keep_order: bool,
 

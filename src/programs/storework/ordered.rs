@@ -1,4 +1,4 @@
-//! `Ordered`: prints the outputs that `--keep-order` has held back, including those of dead workers.
+//! `Ordered`: prints the outputs that `--keep-order` has held back, in this worker or in a dead one.
 
 use std::mem::replace;
 use std::sync::Arc;
