@@ -94,6 +94,7 @@ mod storage;
 pub mod store;
 pub(crate) mod table;
 mod threads;
+mod thrift;
 pub(crate) mod thrift_port;
 mod traffic;
 mod transactions;

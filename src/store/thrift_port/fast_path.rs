@@ -13,10 +13,6 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::codec::{
-    FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
-    put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
-};
 use super::{StoreHandler, tariffs};
 use crate::auth::{Action, Right};
 use crate::base::budget::{Budget, Reservation, UNIT, Use};
@@ -38,6 +34,10 @@ use crate::store::client_reads::fetch::Fetcher;
 use crate::store::client_reads::flat::read_one_flat;
 use crate::store::peer_wire::replicate;
 use crate::store::replica_reads::Purpose;
+use crate::store::thrift::codec::{
+    FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
+    put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
+};
 use crate::store::writing::writer::Written;
 use crate::sys::{Instant, shares};
 

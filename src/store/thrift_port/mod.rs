@@ -1,7 +1,6 @@
 //! `StoreHandler`: serves the store over Thrift. It extends the locator service in the same way as a
 //! user-defined service would.
 
-mod codec;
 mod fast_path;
 mod large_calls;
 mod methods;

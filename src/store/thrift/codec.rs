@@ -9,7 +9,7 @@ use crate::rpc::binary::{
 
 /// The names of the methods.
 const FETCH: &[u8] = b"fetch";
-pub(super) const FETCH_AS_OWNER: &[u8] = b"fetch_as_owner";
+pub(in crate::store) const FETCH_AS_OWNER: &[u8] = b"fetch_as_owner";
 const WRITE: &[u8] = b"write";
 const INCREMENT: &[u8] = b"increment";
 
@@ -18,7 +18,7 @@ type Pair<'a> = (&'a [u8], &'a [u8]);
 
 /// Parses a `write` call at the start of `bytes`. Returns the sequence number, the key and value, and the
 /// remaining bytes, or `None` if there is no complete `write` call.
-pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
+pub(in crate::store) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
     let mut reader = Reader::new(bytes);
     let sequence = reader.call(WRITE)?;
     let pair = (
@@ -30,13 +30,16 @@ pub(super) fn split_write(bytes: &[u8]) -> Option<([u8; 4], Pair<'_>, &[u8])> {
 }
 
 /// Encodes the reply to a `write` call.
-pub(super) fn write_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
+pub(in crate::store) fn write_reply(
+    sequence: [u8; 4],
+    result: Result<i64, &StoreError>,
+) -> Vec<u8> {
     number_reply(WRITE, sequence, result)
 }
 
 /// The arguments of `increment`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Increment<'a> {
+pub(in crate::store) struct Increment<'a> {
     pub key: &'a [u8],
     pub amount: i64,
     pub ttl: i64,
@@ -44,7 +47,7 @@ pub(super) struct Increment<'a> {
 
 /// Parses an `increment` call at the start of `bytes`. Returns the sequence number, the arguments and the
 /// remaining bytes, or `None` if there is no complete `increment` call.
-pub(super) fn split_increment(bytes: &[u8]) -> Option<([u8; 4], Increment<'_>, &[u8])> {
+pub(in crate::store) fn split_increment(bytes: &[u8]) -> Option<([u8; 4], Increment<'_>, &[u8])> {
     let mut reader = Reader::new(bytes);
     let sequence = reader.call(INCREMENT)?;
     let arguments = Increment {
@@ -57,7 +60,10 @@ pub(super) fn split_increment(bytes: &[u8]) -> Option<([u8; 4], Increment<'_>, &
 }
 
 /// Encodes the reply to an `increment` call.
-pub(super) fn increment_reply(sequence: [u8; 4], result: Result<i64, &StoreError>) -> Vec<u8> {
+pub(in crate::store) fn increment_reply(
+    sequence: [u8; 4],
+    result: Result<i64, &StoreError>,
+) -> Vec<u8> {
     number_reply(INCREMENT, sequence, result)
 }
 
@@ -77,7 +83,7 @@ fn number_reply(method: &[u8], sequence: [u8; 4], result: Result<i64, &StoreErro
 
 /// Parses a `fetch` call at the start of `bytes`. Returns the sequence number, the key and the remaining
 /// bytes, or `None` if there is no complete `fetch` call.
-pub(super) fn split_fetch(bytes: &[u8]) -> Option<([u8; 4], &[u8], &[u8])> {
+pub(in crate::store) fn split_fetch(bytes: &[u8]) -> Option<([u8; 4], &[u8], &[u8])> {
     let mut reader = Reader::new(bytes);
     let (sequence, key) = (reader.call(FETCH)?, reader.field(STRING, 1)?.bytes()?);
     reader.stop()?;
@@ -86,14 +92,16 @@ pub(super) fn split_fetch(bytes: &[u8]) -> Option<([u8; 4], &[u8], &[u8])> {
 
 /// The arguments of `fetch_as_owner`.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct FetchAsOwner<'a> {
+pub(in crate::store) struct FetchAsOwner<'a> {
     pub keys: Vec<&'a [u8]>,
     pub placement_id: u64,
 }
 
 /// Parses a `fetch_as_owner` call at the start of `bytes`. Returns the sequence number, the arguments and the
 /// remaining bytes, or `None` if there is no complete `fetch_as_owner` call.
-pub(super) fn split_fetch_as_owner(bytes: &[u8]) -> Option<([u8; 4], FetchAsOwner<'_>, &[u8])> {
+pub(in crate::store) fn split_fetch_as_owner(
+    bytes: &[u8],
+) -> Option<([u8; 4], FetchAsOwner<'_>, &[u8])> {
     let mut reader = Reader::new(bytes);
     let sequence = reader.call(FETCH_AS_OWNER)?;
     let arguments = FetchAsOwner {
@@ -119,7 +127,7 @@ fn put_result(held: Option<&Entry>, reply: &mut Vec<u8>) {
 }
 
 /// Appends the whole reply to a `fetch`.
-pub(super) fn put_fetched(
+pub(in crate::store) fn put_fetched(
     sequence: [u8; 4],
     held: &Result<Option<Entry>, StoreError>,
     reply: &mut Vec<u8>,
@@ -139,7 +147,7 @@ fn put_fetch_reply(held: Option<&Entry>, reply: &mut Vec<u8>) {
 }
 
 /// Appends the result of `fetch_as_owner`.
-pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u8>) {
+pub(in crate::store) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u8>) {
     put_list_field(0, held.len(), reply);
     held.iter()
         .for_each(|held| put_result(held.as_ref(), reply));
@@ -147,7 +155,7 @@ pub(super) fn put_fetch_as_owner_reply(held: &[Option<Entry>], reply: &mut Vec<u
 }
 
 /// Appends a `Refused` exception as the result of a call.
-pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
+pub(in crate::store) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
     reply.extend_from_slice(&[STRUCT, 0, 1]);
     put_bytes_field(1, error.reason().as_bytes(), reply);
     if let Some(kind) = error.kind().to_wire() {
@@ -158,7 +166,7 @@ pub(super) fn put_refused(error: &StoreError, reply: &mut Vec<u8>) {
 }
 
 /// Appends the header of a reply.
-pub(super) fn put_reply_header(method: &[u8], sequence: [u8; 4], message: &mut Vec<u8>) {
+pub(in crate::store) fn put_reply_header(method: &[u8], sequence: [u8; 4], message: &mut Vec<u8>) {
     put_header(REPLY, method, sequence, message);
 }
 

@@ -1,0 +1,3 @@
+//! The encodings of the Thrift port.
+
+pub(super) mod codec;
