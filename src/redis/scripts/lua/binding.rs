@@ -34,7 +34,7 @@ impl<'a> Call<'a> {
             MAX_ARGUMENTS
         };
         if arguments.len() > limit {
-            return Err(budget::stop(lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
         Ok(Call {
             lua,

@@ -6,11 +6,13 @@
 //! An instruction cannot be interrupted, and may read all of the script's memory. A script can therefore overrun
 //! its time by `HOOK_INTERVAL` such instructions.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
-use mlua::{AppDataRefMut, Error, HookTriggers, Lua, Result, VmState};
+use mlua::{Error, HookTriggers, Lua, Result, VmState};
 
 use super::collector::{self, Collector};
+use crate::redis::wire::reply::Resp;
 use crate::sys::Instant;
 
 /// The deepest nesting of a reply. A level takes several KiB of stack in a debug build.
@@ -46,11 +48,19 @@ pub enum Stopped {
     ByHost,
 }
 
-/// The account of the current run, which is kept in the Lua state.
+thread_local! {
+    /// A run stays on its thread. The Lua state could keep the account too, but a call of `redis.call` needs it several
+    /// times, and mlua takes a lock and searches a map for each.
+    static BUDGET: RefCell<Option<Budget>> = const { RefCell::new(None) };
+}
+
+/// The account of the current run.
 pub(super) struct Budget {
     pub limits: Limits,
     pub started: Instant,
     pub stopped: Option<Stopped>,
+    /// The version of the protocol that the script has chosen for the replies of its commands.
+    pub resp: Resp,
     /// The most memory that the Lua state may hold.
     pub ceiling: usize,
     collector: Collector,
@@ -92,7 +102,7 @@ impl Meter<'_> {
     /// Charges for what has been counted, and lifts or restores the limit.
     pub fn charge(&mut self) -> Result<()> {
         // At worst, the tables double and a string as large as the heap is copied.
-        let (lua, ceiling) = (self.lua, of(self.lua).ceiling);
+        let (lua, ceiling) = (self.lua, ceiling());
         let is_far = has_room(lua, 3 * lua.used_memory());
         lua.set_memory_limit(if is_far { 0 } else { ceiling })?;
         spend(lua, std::mem::take(&mut self.unpaid_steps))
@@ -106,7 +116,7 @@ impl Meter<'_> {
 impl Drop for Meter<'_> {
     fn drop(&mut self) {
         // This fails only for a state that mlua has not created.
-        let _ = self.lua.set_memory_limit(of(self.lua).ceiling);
+        let _ = self.lua.set_memory_limit(ceiling());
     }
 }
 
@@ -118,41 +128,48 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
 
 /// Opens the account of a new run.
 pub(super) fn start(lua: &Lua, limits: Limits) {
-    lua.set_app_data(Budget {
+    BUDGET.set(Some(Budget {
         limits,
         started: Instant::now(),
         stopped: None,
+        resp: Resp::Two,
         ceiling: lua.used_memory().saturating_add(limits.memory),
         collector: Collector::start(lua, limits.memory),
         steps: 0,
         next_reading: HOOK_INTERVAL as u64,
-    });
+    }));
 }
 
-pub(super) fn of(lua: &Lua) -> AppDataRefMut<'_, Budget> {
-    lua.app_data_mut().expect("a run has started")
+pub(super) fn with<T>(task: impl FnOnce(&mut Budget) -> T) -> T {
+    BUDGET.with_borrow_mut(|budget| task(budget.as_mut().expect("a run has started")))
+}
+
+/// Returns the most memory that the Lua state may hold.
+pub(super) fn ceiling() -> usize {
+    with(|budget| budget.ceiling)
 }
 
 /// Stops the script, and returns the error to raise. The first reason is kept.
-pub(super) fn stop(lua: &Lua, reason: Stopped) -> Error {
-    of(lua).stopped.get_or_insert(reason);
+pub(super) fn stop(reason: Stopped) -> Error {
+    with(|budget| _ = budget.stopped.get_or_insert(reason));
     Error::runtime("the script was stopped")
 }
 
 /// Charges for work, keeps the collector in step, and fails if the script is stopped.
 pub(super) fn spend(lua: &Lua, steps: usize) -> Result<()> {
-    let mut budget = of(lua);
-    budget.steps += steps as u64;
-    let mut is_over = budget.stopped.is_some() || budget.steps > budget.limits.steps;
-    if budget.steps >= budget.next_reading {
-        budget.next_reading = budget.steps + HOOK_INTERVAL as u64;
-        is_over |= budget.started.elapsed() > budget.limits.time;
-        let ceiling = budget.ceiling;
-        budget.collector.pace(lua, lua.used_memory(), ceiling);
-    }
-    drop(budget);
+    let is_over = with(|budget| {
+        budget.steps += steps as u64;
+        let mut is_over = budget.stopped.is_some() || budget.steps > budget.limits.steps;
+        if budget.steps >= budget.next_reading {
+            budget.next_reading = budget.steps + HOOK_INTERVAL as u64;
+            is_over |= budget.started.elapsed() > budget.limits.time;
+            let ceiling = budget.ceiling;
+            budget.collector.pace(lua, lua.used_memory(), ceiling);
+        }
+        is_over
+    });
     if is_over {
-        return Err(stop(lua, Stopped::Time));
+        return Err(stop(Stopped::Time));
     }
     Ok(())
 }
@@ -173,20 +190,18 @@ pub(super) fn check(lua: &Lua) -> Result<()> {
 
 /// Returns true if this many more bytes fit without a collection.
 pub(super) fn has_room(lua: &Lua, bytes: usize) -> bool {
-    lua.used_memory().saturating_add(bytes) <= of(lua).ceiling
+    lua.used_memory().saturating_add(bytes) <= ceiling()
 }
 
 /// Makes room for this many more bytes, by a collection if necessary, or else stops the script.
 pub(super) fn require_room(lua: &Lua, bytes: usize) -> Result<()> {
-    let mut budget = of(lua);
-    let (needed, ceiling) = (lua.used_memory().saturating_add(bytes), budget.ceiling);
-    budget.collector.pace(lua, needed, ceiling);
-    drop(budget);
+    let (needed, ceiling) = (lua.used_memory().saturating_add(bytes), ceiling());
+    with(|budget| budget.collector.pace(lua, needed, ceiling));
     if needed <= ceiling {
         return Ok(());
     }
     if collector::collect(lua, ceiling.saturating_sub(bytes)).is_err() || !has_room(lua, bytes) {
-        return Err(stop(lua, Stopped::Memory));
+        return Err(stop(Stopped::Memory));
     }
     Ok(())
 }
@@ -207,8 +222,8 @@ pub(super) fn build<T>(lua: &Lua, bytes: usize, build: impl FnOnce() -> Result<T
 
 /// Charges for the arguments of a call. Each string counts as often as it is passed, and all must fit the limit.
 pub(super) fn admit_arguments(lua: &Lua, bytes: usize) -> Result<()> {
-    if bytes > of(lua).limits.memory {
-        return Err(stop(lua, Stopped::Memory));
+    if bytes > with(|budget| budget.limits.memory) {
+        return Err(stop(Stopped::Memory));
     }
     spend_bytes(lua, bytes)
 }
@@ -217,8 +232,8 @@ pub(super) fn admit_arguments(lua: &Lua, bytes: usize) -> Result<()> {
 pub(super) fn admit_source(lua: &Lua, length: usize) -> Result<()> {
     // The compiler takes quadratic time for a chain such as `a or a or a`.
     let worst_case = Duration::from_nanos((length as u64).pow(2) / 16);
-    if worst_case > of(lua).limits.time {
-        return Err(stop(lua, Stopped::Time));
+    if worst_case > with(|budget| budget.limits.time) {
+        return Err(stop(Stopped::Time));
     }
     spend(lua, length)
 }
@@ -227,8 +242,8 @@ pub(super) fn admit_source(lua: &Lua, length: usize) -> Result<()> {
 pub(super) fn charge_error(lua: &Lua, bytes: usize) -> Result<()> {
     lua.set_app_data(ErrorBytes(error_bytes(lua) + bytes));
     // A limit of 0 would mean no limit.
-    let ceiling = of(lua).ceiling.saturating_sub(bytes).max(1);
-    of(lua).ceiling = ceiling;
+    let ceiling = ceiling().saturating_sub(bytes).max(1);
+    with(|budget| budget.ceiling = ceiling);
     lua.set_memory_limit(ceiling)?;
     require_room(lua, 0)
 }

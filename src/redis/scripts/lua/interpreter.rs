@@ -28,8 +28,8 @@ const STRING_OVERHEAD: usize = 64;
 
 /// The input of one run.
 pub(in crate::redis) struct Arguments<'a> {
-    pub keys: &'a [Vec<u8>],
-    pub values: &'a [Vec<u8>],
+    pub keys: &'a [&'a [u8]],
+    pub values: &'a [&'a [u8]],
     /// The seed of `math.random`.
     pub seed: u64,
     /// The client's version of the protocol.
@@ -85,7 +85,7 @@ impl Interpreter {
     ) -> Result<Reply, Stopped> {
         budget::start(&self.lua, limits);
         let result = self.execute(script, arguments, host);
-        let stopped = budget::of(&self.lua).stopped;
+        let stopped = budget::with(|budget| budget.stopped);
         self.tidy();
         let outcome = match (stopped, result) {
             (Some(reason), _) => Err(reason),
@@ -125,8 +125,7 @@ impl Interpreter {
             let call_host =
                 scope.create_function_mut(|lua, words| server::call_host(lua, host, words))?;
             // mlua is slower while the allocator has a limit, so the code around the script counts for itself.
-            let ceiling = budget::of(lua).ceiling;
-            lua.set_memory_limit(ceiling)?;
+            lua.set_memory_limit(budget::ceiling())?;
             let outcome = self
                 .run_in_sandbox
                 .call((function, &keys, &values, call_host));
@@ -140,7 +139,7 @@ impl Interpreter {
         })?;
         match outcome {
             (result, None, _) => {
-                ReplyBuilder::new(lua, server::resp(lua), arguments.resp).build(&result, 0)
+                ReplyBuilder::new(lua, server::resp(), arguments.resp).build(&result, 0)
             }
             (_, Some(message), line_number) => {
                 let mut message = line(&message.as_bytes());
@@ -189,15 +188,12 @@ impl Interpreter {
     }
 }
 
-fn list(lua: &Lua, words: &[Vec<u8>]) -> mlua::Result<Table> {
+fn list(lua: &Lua, words: &[&[u8]]) -> mlua::Result<Table> {
     let bytes = words.iter().map(|word| word.len() + STRING_OVERHEAD).sum();
     budget::require_room(lua, bytes)?;
-    let table = lua.create_table_with_capacity(words.len(), 0)?;
-    for (index, word) in words.iter().enumerate() {
-        budget::spend_bytes(lua, word.len())?;
-        table.raw_set(index + 1, lua.create_string(word)?)?;
-    }
-    Ok(table)
+    budget::spend_bytes(lua, bytes)?;
+    // Unlike a `LuaString`, a wrapped string goes straight into the table, without a reference that mlua must track.
+    lua.create_sequence_from(words.iter().map(LuaString::wrap))
 }
 
 fn is_out_of_memory(error: &Error) -> bool {

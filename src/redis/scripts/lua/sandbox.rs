@@ -17,8 +17,10 @@ pub(super) fn create() -> Result<(Lua, Function, Table)> {
     let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH;
     let lua = Lua::new_with(libraries, LuaOptions::new())?;
     let (globals, helpers, os) = (lua.globals(), helpers(&lua)?, lua.create_table()?);
-    define(&lua, &os, "clock", |call| {
-        Ok(budget::of(call.lua).started.elapsed().as_secs_f64())
+    define(&lua, &os, "clock", |_| {
+        Ok(budget::with(|budget| budget.started)
+            .elapsed()
+            .as_secs_f64())
     })?;
     globals.raw_set("os", os)?;
     globals.raw_set("redis", server::library(&lua)?)?;
@@ -45,7 +47,6 @@ pub(super) fn create() -> Result<(Lua, Function, Table)> {
 
 /// Resets everything that a script can change in the libraries.
 pub(super) fn reset(lua: &Lua, seed: u64) -> Result<()> {
-    server::reset(lua);
     numbers::seed(lua, seed);
     json::reset(lua)
 }
@@ -78,7 +79,7 @@ fn caught(call: &Call<'_>) -> Result<Value> {
         // Lua 5.1 tells `pcall` of a failed allocation only by these texts. A script that imitates them stops itself.
         let message = message.as_bytes();
         if *message == *b"not enough memory" {
-            return Err(budget::stop(lua, Stopped::Memory));
+            return Err(budget::stop(Stopped::Memory));
         }
         let full_stack = [" to unpack", " to resume", "(string slice too long)"];
         if full_stack
@@ -100,11 +101,11 @@ fn rust_error(lua: &Lua, error: &Error) -> Result<Value> {
         }
         Error::RuntimeError(message) => message.as_str().into_lua(lua),
         Error::ExternalError(refusal) => tagged(lua, "err", refusal.to_string()),
-        Error::MemoryError(_) => Err(budget::stop(lua, Stopped::Memory)),
+        Error::MemoryError(_) => Err(budget::stop(Stopped::Memory)),
         // There are more values than mlua can refer to.
         Error::StackError => {
             require_room_for_stack(lua)?;
-            Err(budget::stop(lua, Stopped::Values))
+            Err(budget::stop(Stopped::Values))
         }
         other => {
             require_room_for_stack(lua)?;
@@ -117,7 +118,7 @@ fn rust_error(lua: &Lua, error: &Error) -> Result<Value> {
 fn require_room_for_stack(lua: &Lua) -> Result<()> {
     // A collection would hide that there was no room.
     if !budget::has_room(lua, lua.used_memory().max(MAX_FRAME_BYTES)) {
-        return Err(budget::stop(lua, Stopped::Memory));
+        return Err(budget::stop(Stopped::Memory));
     }
     Ok(())
 }

@@ -65,14 +65,9 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     Ok(redis)
 }
 
-/// Forgets the previous script's `setresp`.
-pub(super) fn reset(lua: &Lua) {
-    lua.set_app_data(Resp::Two);
-}
-
 /// Returns the version of the protocol that the script has chosen.
-pub(super) fn resp(lua: &Lua) -> Resp {
-    *lua.app_data_ref().expect("a run has started")
+pub(super) fn resp() -> Resp {
+    budget::with(|budget| budget.resp)
 }
 
 /// Implements `redis.call`, `redis.pcall`, `redis.log` and `redis.acl_check_cmd`.
@@ -96,7 +91,7 @@ pub(super) fn call_host(
     }
     match command(&call, host)? {
         Reply::Error(text, _) if marker != Some(PCALL) => Err(refusal(&text)),
-        reply => reply_value(lua, &reply, resp(lua)),
+        reply => reply_value(lua, &reply, resp()),
     }
 }
 
@@ -112,9 +107,9 @@ fn command(call: &Call<'_>, host: &mut dyn Host) -> Result<Reply> {
     let reply = with_words(call, |words| host.call(words))?;
     let waited = host.waiting_time();
     if !waited.is_zero() {
-        budget::of(call.lua).started += waited;
+        budget::with(|budget| budget.started += waited);
     }
-    reply.ok_or_else(|| budget::stop(call.lua, Stopped::ByHost))
+    reply.ok_or_else(|| budget::stop(Stopped::ByHost))
 }
 
 fn acl_check_cmd(call: &Call<'_>, host: &dyn Host) -> Result<bool> {
@@ -219,11 +214,12 @@ fn setresp(call: &Call<'_>) -> Result<()> {
     if call.arguments.len() != 1 {
         return Err(refusal("ERR server.setresp() requires one argument."));
     }
-    call.lua.set_app_data(match call.integer_or(1, 0) {
+    let resp = match call.integer_or(1, 0) {
         Ok(2) => Resp::Two,
         Ok(3) => Resp::Three,
         _ => return Err(refusal("ERR RESP version must be 2 or 3.")),
-    });
+    };
+    budget::with(|budget| budget.resp = resp);
     Ok(())
 }
 

@@ -117,7 +117,7 @@ impl Fixture {
     fn run(&mut self, source: &str, limits: Limits) -> Result<Reply, Stopped> {
         let arguments = Arguments {
             keys: &[],
-            values: &self.values,
+            values: &Vec::from_iter(self.values.iter().map(Vec::as_slice)),
             seed: 1,
             resp: Resp::Three,
         };

@@ -87,7 +87,7 @@ impl Decoder<'_> {
             )));
         }
         if depth > MAX_NESTING {
-            return Err(budget::stop(self.lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
         self.advance()?;
         let table = self.lua.create_table()?;

@@ -86,7 +86,7 @@ impl Encoder<'_> {
             return Err(Error::runtime(message));
         }
         if depth > MAX_NESTING {
-            return Err(budget::stop(self.lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
         let length = self.array_length(&table)?;
         if length == 0 {

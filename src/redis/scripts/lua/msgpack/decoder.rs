@@ -28,7 +28,7 @@ pub(super) fn decode<'a>(
     let mut values = MultiValue::new();
     while values.len() < most && !decoder.rest.is_empty() {
         if values.len() == MAX_RESULTS {
-            return Err(budget::stop(lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
         values.push_back(decoder.document()?);
     }
@@ -109,7 +109,7 @@ impl<'a> Decoder<'a> {
 
     fn begin_table(&mut self, marker: u8, first: Place) -> Result<Option<Value>> {
         if self.open.len() == MAX_NESTING {
-            return Err(budget::stop(self.lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
         let (missing_items, table) = (self.length(marker)?, self.lua.create_table()?);
         if missing_items == 0 {

@@ -39,7 +39,7 @@ pub(super) fn unpack(call: &Call<'_>) -> Result<MultiValue> {
             }
         });
         if values.len() > MAX_RESULTS {
-            return Err(budget::stop(lua, Stopped::Values));
+            return Err(budget::stop(Stopped::Values));
         }
     }
     values.push_back(Value::Number((offset + 1) as f64));
