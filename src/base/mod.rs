@@ -4,6 +4,7 @@ pub(crate) mod batches;
 pub(crate) mod budget;
 pub(crate) mod closer;
 pub(crate) mod collector;
+pub(crate) mod encoding;
 pub mod error;
 pub(crate) mod incidents;
 pub mod location;

@@ -3,6 +3,8 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use serde::{Deserialize, Serialize};
+
 use crate::diststore as wire;
 
 /// Part of every reason that leaves the outcome of a write unknown.
@@ -19,7 +21,7 @@ pub(crate) const ACCESS_DENIED: &str = "access denied: ";
 ///
 /// [`OutcomeUnknown`](RefusalKind::OutcomeUnknown) is the only kind after which a write may have taken
 /// effect. Every other kind, including those of later versions, means that it has not and never will.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RefusalKind {
     /// The node stopped waiting for the write, which may or may not have taken effect. Read the key before
@@ -90,7 +92,7 @@ impl RefusalKind {
 }
 
 /// A store's refusal of a call or of one write. [`RefusalKind::because`] makes one.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{reason}")]
 pub struct StoreError {
     kind: RefusalKind,

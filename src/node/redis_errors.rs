@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::incidents::{Incident, Incidents, MAX_KINDS};
 use crate::base::log_limit::LogLimiter;
 use crate::base::plural::counted;
@@ -24,7 +26,7 @@ const PROBES: &str = "acl client|capa client|getredir client|help client|maint_n
     config|rewrite debug ft._list function|list function|stats lastsave latency lolwut memory module slowlog waitaof";
 
 /// Why the port has refused a command that Redis may have run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Refusal {
     Unsupported,
     OverLimit,

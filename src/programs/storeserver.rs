@@ -10,14 +10,17 @@ use std::process::ExitCode;
 use crate::base::error::Error;
 use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
+use crate::node::endpoint::BindOptions;
 use crate::programs::cli::{self, MemoryPlan, NodeOptions, RedisOptions, UserOptions};
 use crate::protocol::SERVICE;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{DEFAULT_COLLECTION, MAX_KEY, MAX_VALUE, StoreLimits};
+use crate::redis::{Engine, RedisServer};
 use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
+use crate::store::log_store::LogStore;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors};
@@ -31,6 +34,20 @@ const PORTS: u16 = 25;
 
 /// Each arena of the allocator keeps some freed memory, so a small container on a large host gets only a few.
 const MEMORY_PER_ARENA: u64 = 128 << 20;
+
+/// The options that a store on the log does not have.
+const WITHOUT_LOG: [&str; 10] = [
+    "replicas",
+    "cluster_size",
+    "sync",
+    "force_bootstrap",
+    "restore_as",
+    "max_memory",
+    "max_work_memory",
+    "cache",
+    "redis_sentinel",
+    "users",
+];
 
 const EXAMPLES: &[&str] = &[
     "storeserver                           # on one host, in several terminals",
@@ -178,6 +195,14 @@ struct Options {
     #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
     page_delay: u64,
 
+    /// Run the store on one log, with exactly this many nodes (experimental)
+    ///
+    /// Every node holds every key, and the one with the lowest address leads. Writes wait while any node is away, and
+    /// a node can return only when all of them restart.
+    #[arg(long, value_name = "N", hide = true, value_parser = clap::value_parser!(u16).range(1..=64),
+        conflicts_with_all = WITHOUT_LOG)]
+    log_members: Option<u16>,
+
     #[command(flatten, next_help_heading = "Redis protocol")]
     redis: RedisOptions,
 
@@ -195,6 +220,15 @@ struct Options {
 }
 
 impl Options {
+    fn limits(&self, memory: usize) -> StoreLimits {
+        let limits = StoreLimits {
+            key: self.max_key,
+            value: self.max_value.unwrap_or(MAX_VALUE),
+            memory,
+        };
+        limits.within(self.node.limits.max_message())
+    }
+
     fn cache_keys(&self) -> Result<CacheKeys, Error> {
         let mut keys = CacheKeys::default();
         for prefix in &self.evict_prefix {
@@ -278,6 +312,33 @@ fn refuse_to_convert_original(options: &Options) -> Result<(), Error> {
     Ok(())
 }
 
+/// Runs a node whose store is on the log, until it has left the cluster.
+fn run_on_log(
+    options: &Options,
+    members: usize,
+    mut bind: BindOptions,
+    redis: Option<RedisServer>,
+) -> Result<(), Error> {
+    if bind.identity.is_some() {
+        return Err(Error::Usage("--log-members cannot be used with TLS".into()));
+    }
+    options.node.wait_for_route(&mut bind)?;
+    let node = Node::bind(&bind, SERVICE)?;
+    let max_collection = options.max_value.unwrap_or(DEFAULT_COLLECTION);
+    let limits = (options.limits(usize::MAX), max_collection);
+    let store = LogStore::open(node.clone(), members, limits, options.data.as_deref())?;
+    cli::end_node_on_signals(&node, || {
+        "writes wait until all nodes have restarted".into()
+    });
+    let peers = options.node.peers(&node);
+    let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);
+    match redis {
+        Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve)?,
+        None => serve()?,
+    }
+    store.log.failure().map_or(Ok(()), Err)
+}
+
 /// Runs the node until it has left the cluster.
 fn run(
     options: &Options,
@@ -302,6 +363,9 @@ fn run(
         .redis
         .bind(&mut bind, &options.node.limits, users.as_ref())?;
     cli::fit_to_threads(&mut bind, redis.is_some());
+    if let Some(members) = options.log_members {
+        return run_on_log(options, members.into(), bind, redis);
+    }
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
         _ => SyncMode::Always,
@@ -342,12 +406,7 @@ fn run(
     if let Some(users) = users {
         node.endpoint().restrict_to(users, &bind)?;
     }
-    let limits = StoreLimits {
-        key: options.max_key,
-        value: options.max_value.unwrap_or(MAX_VALUE),
-        memory: memory.limit.unwrap_or(usize::MAX),
-    };
-    let limits = limits.within(options.node.limits.max_message());
+    let limits = options.limits(memory.limit.unwrap_or(usize::MAX));
     let mut store = Store::new(node.clone(), options.replicas.map(usize::from), limits);
     store.limit_collections(options.max_value.unwrap_or(DEFAULT_COLLECTION));
     store.declare_cache(options.cache_keys()?);
@@ -383,7 +442,7 @@ fn run(
     }
     let serve = || serve(handler.clone(), StoreSyncProcessor::new, &peers);
     let served = match redis {
-        Some(redis) => redis.serve_during(handler.clone(), serve),
+        Some(redis) => redis.serve_during(Engine::PerKey(handler.clone()), serve),
         None => serve(),
     };
     match served.err().or_else(|| handler.failure()) {

@@ -3,6 +3,8 @@
 //! A key of database 0 is stored as it is. A key of another database is stored behind a prefix, so replication,
 //! data directories and dumps need to know nothing about databases. Only listings, counts and prefix watches do.
 
+use serde::{Deserialize, Serialize};
+
 use super::placement::KeyBytes;
 use super::transactions::is_record;
 
@@ -22,7 +24,7 @@ const NAMES: [&str; DATABASES] = [
 ];
 
 /// The number of a database.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Database(u8);
 
 impl Database {

@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::large::Attachment;
 use super::lifetime::Lifetime;
 use super::placement::{Key, KeyBytes, ProcessId};
@@ -395,7 +397,7 @@ impl Condition {
 }
 
 /// The result of a write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct WriteOutcome {
     /// The version that the write created, or the version of its rollback. If the condition was not met, this
     /// is the version that the key had, or 0 if the key had no value.
@@ -420,7 +422,7 @@ impl WriteOutcome {
 }
 
 /// What the caller of an executed write receives.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Executed {
     /// The result of the write.
     pub outcome: WriteOutcome,

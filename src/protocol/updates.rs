@@ -7,6 +7,7 @@
 
 use super::transactions::Step;
 use super::versions::Value;
+use crate::base::refusal::{RefusalKind, StoreError};
 
 /// The length of the longest number, which is `i64::MIN`.
 const MAX_DIGITS: usize = 20;
@@ -44,6 +45,25 @@ impl Update {
             }
             Update::Step(_) => unreachable!("a step needs the whole entry"),
         }
+    }
+}
+
+/// Returns the number in a value after an increment. A missing value counts as 0.
+pub(crate) fn increment(value: Option<&[u8]>, amount: i64) -> Result<i64, StoreError> {
+    let number = value.map_or(Some(0), parse_number);
+    let sum = number.and_then(|number| number.checked_add(amount));
+    sum.ok_or_else(|| refusal_of_increment(number, amount))
+}
+
+/// Says why an increment has failed. `number` is the key's number, if it has one.
+pub(crate) fn refusal_of_increment(number: Option<i64>, amount: i64) -> StoreError {
+    match number {
+        Some(number) => RefusalKind::Overflow.because(format!(
+            "cannot add {amount} to {number}: the result would not fit into a signed 64-bit number"
+        )),
+        None => RefusalKind::NotANumber.because(
+            "cannot increment the key: its value is not a signed 64-bit decimal number, such as 42 or -7",
+        ),
     }
 }
 

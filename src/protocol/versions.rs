@@ -320,13 +320,18 @@ pub fn writer_of(version: i64) -> u16 {
 /// Different writers never assign the same version. This matters when a primary dies in the middle of a write:
 /// its successor may not have seen that write, and must not reuse its version for a different value.
 pub fn next_version(unix_millis: i64, newest: i64, writer: u16) -> i64 {
-    let least = (unix_millis << BELOW_MILLIS).max(newest + 1);
+    let least = first_version_at(unix_millis).max(newest + 1);
     let version = least >> WRITER_BITS << WRITER_BITS | i64::from(writer) & !ROLLBACK;
     if version < least {
         version + (1 << WRITER_BITS)
     } else {
         version
     }
+}
+
+/// Returns the lowest version that a write can have at `unix_millis`.
+pub(crate) fn first_version_at(unix_millis: i64) -> i64 {
+    unix_millis << BELOW_MILLIS
 }
 
 /// The version bit that marks a rollback. The same version without this bit is the write being rolled back.

@@ -1,14 +1,15 @@
 //! The Redis port of a store node: RESP2, RESP3, inline commands and pipelines.
 //!
-//! This module lies above the store. It uses only `store::access`, `store::bus` and `store::work_memory`, and knows
-//! nothing about replication. `RedisServer::serve_during` shows its threads.
+//! This module lies above the store. It sends requests and reads keys, and knows nothing about replication.
+//! `RedisServer::serve_during` shows its threads.
 //!
 //! A command travels down this table, and each part uses only the rows below its own.
 //!
 //! | part | job |
 //! |---|---|
 //! | `connections` | Serves the sockets, and routes each request. |
-//! | `execution` | Runs commands, scripts and transactions against the store, in order. |
+//! | `execution` | Runs commands, scripts and transactions against a store that replicates each key by itself. |
+//! | `run` | Runs them on the log. |
 //! | `commands` | Defines each command's syntax, rights and effect. |
 //! | `state` | Holds the settings of a client, and what all clients share. |
 //! | `sentinel` | Agrees with the other members on the master that clients are sent to. |
@@ -22,6 +23,7 @@ mod execution;
 mod profile;
 mod pubsub;
 mod recent;
+mod run;
 mod scripts;
 mod sentinel;
 mod state;
@@ -40,6 +42,7 @@ use self::connections::connection::{Connection, NO_TIMEOUT};
 use self::connections::event_loop::{self, Message};
 use self::connections::mailbox::Mailbox;
 use self::execution::updater::Updater;
+use self::run::leader::LogPort;
 use self::state::service::Service;
 use self::wire::reply;
 use crate::base::error::Error;
@@ -48,9 +51,9 @@ use crate::rpc::limits::ServerLimits;
 use crate::rpc::server::Server;
 use crate::rpc::tls::identity::Identity;
 use crate::store::access::OPERATION_TIMEOUT;
-use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors, thread};
 
+pub(crate) use self::state::engine::Engine;
 pub(crate) use self::state::password::Password;
 pub(crate) use self::state::service::Settings;
 
@@ -161,20 +164,24 @@ impl RedisServer {
     /// ```
     pub fn serve_during(
         self,
-        store: StoreHandler,
+        store: Engine,
         run_node: impl FnOnce() -> Result<(), Error>,
     ) -> Result<(), Error> {
         let (server, endpoint) = (self.server, store.local_node().endpoint());
         let (handle, shutdown) = (server.handle(), endpoint.shutdown().clone());
         endpoint.redis_server.get_or_init(|| handle.clone());
         let service = Service::new(store, self.settings, self.address, handle);
-        let updater = Updater::start(&service).map_err(Error::Io)?;
+        let (updater, _log_port) = match service.store.log() {
+            None => (Some(Updater::start(&service).map_err(Error::Io)?), None),
+            Some(store) => (None, Some(LogPort::attach(&service, &store.log))),
+        };
         // The other half of the processors is left to the store.
         let max_workers = workers::max_for_loops();
         let count = (processors() / 2)
             .min(max_workers / WORKERS_PER_LOOP)
             .clamp(1, MAX_LOOPS);
-        let loops = (0..count).map(|_| event_loop::start(&updater, max_workers / count));
+        let start_loop = |_| event_loop::start(&service, updater.clone(), max_workers / count);
+        let loops = (0..count).map(start_loop);
         let loops: Loops = loops.collect::<Result<_, _>>().map_err(Error::Io)?;
         let mut ports = vec![(service.clone(), server)];
         if let Some(server) = self.sentinel_server {
@@ -201,7 +208,7 @@ impl RedisServer {
         for mailbox in loops.iter() {
             mailbox.post(Message::Stop);
         }
-        updater.stop();
+        updater.iter().for_each(|updater| updater.stop());
         result
     }
 }
@@ -217,7 +224,7 @@ fn watch(services: &[Arc<Service>], leaving: &Shutdown) {
     let main = &services[0];
     while !leaving.wait_for(REVIEW_INTERVAL) {
         if let Some(sentinel) = &main.sentinel
-            && let Some(age) = sentinel.review(&main.store)
+            && let Some(age) = sentinel.review(main.store.per_key())
         {
             services
                 .iter()
@@ -231,7 +238,7 @@ fn watch(services: &[Arc<Service>], leaving: &Shutdown) {
 /// Starts the thread with which a Sentinel watches the other members, if this node is a Sentinel.
 fn start_surveys(services: &[Arc<Service>], leaving: Shutdown) -> io::Result<()> {
     if let Some(sentinel) = services[0].sentinel.clone() {
-        let store = services[0].store.clone();
+        let store = services[0].store.per_key().clone();
         let hubs = Vec::from_iter(
             services
                 .iter()
@@ -245,10 +252,10 @@ fn start_surveys(services: &[Arc<Service>], leaving: Shutdown) -> io::Result<()>
 }
 
 /// Deals the server's connections out to the event loops until the server has stopped.
-fn accept(server: Server, service: Arc<Service>, updater: Arc<Updater>, loops: Loops) {
+fn accept(server: Server, service: Arc<Service>, updater: Option<Arc<Updater>>, loops: Loops) {
     let count = AtomicUsize::new(0);
     server.accept_all(move |accepted| {
-        if let Some(connection) = Connection::open(accepted, &service, &updater) {
+        if let Some(connection) = Connection::open(accepted, &service, updater.clone()) {
             let next = count.fetch_add(1, Relaxed) % loops.len();
             loops[next].post(Message::Accepted(Box::new(connection)));
         }

@@ -39,6 +39,7 @@ use crate::rpc::responder::{DeferredReplies, Responder};
 use crate::rpc::server_state::{Closing, Connection};
 use crate::rpc::stats::CloseReason;
 use crate::rpc::stream::Stream;
+use crate::rpc::takeover;
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::rpc::tunnel::take_target;
 
@@ -189,6 +190,9 @@ impl Protocol for Thrift {
             state.counters.calls.fetch_add(1, Relaxed);
             connection.record_use();
             idle_timeout = limits.idle_timeout;
+            if let Some(serve) = takeover::take() {
+                return Ok(serve(stream)?);
+            }
             if let Some(target) = take_target() {
                 let (read, tunnels) = (input.transport.buffered(), &state.tunnels);
                 let timeouts = (limits.idle_timeout, limits.message_timeout);

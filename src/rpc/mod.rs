@@ -44,6 +44,7 @@ pub(crate) mod server_state;
 pub(crate) mod stats;
 mod strangers;
 pub(crate) mod stream;
+pub(crate) mod takeover;
 mod timed;
 pub mod tls;
 pub(crate) mod tunnel;

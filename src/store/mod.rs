@@ -24,6 +24,11 @@
 //! | part | what it does |
 //! |---|---|
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
+//! | `thrift` | Serves a store on the log over Thrift. It and the next four parts use only `table` and `work_memory`. |
+//! | `log_store` | Creates the parts of a store on the log, and connects them. |
+//! | `keys` | Runs the native reads, writes, counters and transactions on the log. |
+//! | `log` | Puts all writes into one order, and replicates them. |
+//! | `local` | Holds the frames that this node has committed, and answers reads from them. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `bus` | Carries messages between the Redis ports of the members. |
@@ -77,9 +82,13 @@ mod directory_claim;
 pub(crate) mod durable;
 mod eviction;
 mod intents;
+mod keys;
 mod large_values;
 mod legacy;
 mod lineage;
+pub(crate) mod local;
+pub(crate) mod log;
+pub(crate) mod log_store;
 mod partitions;
 pub(crate) mod peer_wire;
 pub(crate) mod rebalance;

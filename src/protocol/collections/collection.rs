@@ -12,7 +12,7 @@ use super::edits::Edits;
 use super::item::{Item, Kind};
 use super::large_collection::{LargeCollection, decode};
 use super::packed::{Layout, Packed, Source, hash_of};
-use crate::protocol::large::{Attachment, Content, Cursor, Damaged, Link, sizes};
+use crate::protocol::large::{Attachment, Content, Cursor, Damaged, Draft, Link, sizes};
 
 /// Fewer bytes of removed items than this are not worth a compaction.
 const MAX_GARBAGE: usize = 64 * 1024;
@@ -266,6 +266,14 @@ impl<'a> Collection<'a> {
             self.as_large()?;
         }
         Ok(())
+    }
+
+    /// Returns the draft of a large collection. Its other clones keep theirs.
+    pub fn draft_mut(&mut self) -> Option<&mut Draft> {
+        match &mut self.form {
+            Form::Packed(_) | Form::Edited(_) => None,
+            Form::Large(large) => Some(&mut Arc::make_mut(large).draft),
+        }
     }
 
     /// Frees the removed items if they take much memory. A script can replace a large field any number of times.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::attachment::Attachment;
 use super::content::{Content, Presence};
 use super::link::{Link, new_id};
-use super::patch::{Patch, put_splice};
+use super::patch::{Patch, apply_splices, put_splice};
 use super::records::{Damaged, put_record};
 use super::sizes::sizes;
 use super::tree::Tree;
@@ -53,6 +53,24 @@ impl Draft {
 
     pub fn tree(&self) -> &Tree {
         &self.tree
+    }
+
+    /// Lets go of the changed chunks, so that a draft which shares them can go on changing them in place. This one must
+    /// not be used until it is [rebuilt](Draft::rebuild). Its base must be whole.
+    pub fn release(&mut self) {
+        if let Some(base) = &self.base {
+            self.tree = base.tree.clone();
+        }
+    }
+
+    /// Makes the changes again after [`release`](Draft::release).
+    pub fn rebuild(&mut self) {
+        if self.base.is_some() {
+            for splice in self.splices.records(0..self.splices.len()) {
+                let applied = splice.and_then(|splice| apply_splices(splice, &mut self.tree));
+                applied.expect("each splice has been applied before");
+            }
+        }
     }
 
     /// Returns the bytes of the patch so far.

@@ -30,6 +30,17 @@ pub(super) fn put_splice(positions: &Range<usize>, run_len: usize, bytes: &mut V
     }
 }
 
+/// Applies encoded splices to a tree.
+pub(super) fn apply_splices(mut splices: &[u8], tree: &mut Tree) -> Result<(), Damaged> {
+    while !splices.is_empty() {
+        let mut number = || take_number(&mut splices).ok_or(Damaged);
+        let (position, removed, length) = (number()?, number()?, number()?);
+        let run = splices.split_off(..length).ok_or(Damaged)?;
+        tree.splice(position..position.saturating_add(removed), run)?;
+    }
+    Ok(())
+}
+
 impl Patch {
     pub(super) fn new<'a>(
         result: Link,
@@ -85,13 +96,8 @@ impl Patch {
         if tree.totals() != self.base.map(|base| base.totals).unwrap_or_default() {
             return Err(Damaged);
         }
-        let mut rest = &self.bytes[LINK_LEN + 1 + self.base.map_or(0, |_| LINK_LEN)..];
-        while !rest.is_empty() {
-            let mut number = || take_number(&mut rest).ok_or(Damaged);
-            let (position, removed, length) = (number()?, number()?, number()?);
-            let run = rest.split_off(..length).ok_or(Damaged)?;
-            tree.splice(position..position.saturating_add(removed), run)?;
-        }
+        let start = LINK_LEN + 1 + self.base.map_or(0, |_| LINK_LEN);
+        apply_splices(&self.bytes[start..], &mut tree)?;
         (tree.totals() == self.result.totals)
             .then_some(tree)
             .ok_or(Damaged)

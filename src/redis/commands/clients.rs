@@ -183,7 +183,10 @@ fn unblock(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
         _ => return Err(Reply::wrong_arity("client|unblock")),
     };
     let id = integer(arguments[1])?;
-    Ok(flag(client.service.waiters.unblock(id, reply)))
+    let service = &client.service;
+    Ok(flag(
+        service.blocked.unblock(id, reply.clone()) || service.waiters.unblock(id, reply),
+    ))
 }
 
 /// Returns the connections that pass all filters.

@@ -2,7 +2,7 @@
 
 use super::clients;
 use super::definition::Handler::{Connection, Control, Login, Select, Server};
-use super::definition::{Caller, Command, Context, ServerCommand, Verb, command};
+use super::definition::{Caller, Command, Context, Place, ServerCommand, Verb, command};
 use super::rights::NO_RIGHT;
 use super::role::Role;
 use crate::auth::Guess;
@@ -30,10 +30,12 @@ pub(super) const COMMANDS: &[Command] = &[
     command("quit", -1, "", Control(Verb::Quit)),
     command("ping", -1, "[message]", Server(ServerCommand {
         subcommands: &[],
-        requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script, Caller::Listener], run: ping,
+        requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[Caller::Script, Caller::Listener], run: ping,
     })),
     command("echo", 2, "message", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: echo,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[Caller::Script], run: echo,
     })),
     command("hello", -1, "[version],[AUTH user password],[SETNAME name]", Login(
         |arguments| Hello::parse(arguments).ok()?.guess, hello,

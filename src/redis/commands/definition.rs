@@ -2,7 +2,10 @@
 //!
 //! No property has a default. Each follows from the kind of [`Handler`], or must be stated with it.
 
+use std::sync::Arc;
+
 use super::operation::procedure::{Survey, procedure};
+use super::operation::wait::Wait;
 use super::operation::{Operation, Parsed};
 use super::rights::{Requirement, Rights, matching};
 use crate::auth::{Action, Guess, Names, Principal, Restricted, Right};
@@ -132,7 +135,7 @@ pub(crate) struct Across {
     /// Returns all keys that a call may use. It must accept any arguments of a valid number.
     pub touches: Touches,
     pub parse: Parse,
-    /// True if its operation may have a [`Wait`](super::operation::wait::Wait).
+    /// True if its operation may have a [`Wait`].
     pub may_block: bool,
 }
 
@@ -162,9 +165,18 @@ pub(crate) struct ServerCommand {
     pub subcommands: &'static [Subcommand],
     pub requires: Requirement,
     pub effort: Effort,
+    pub place: Place,
     /// Who may call it besides an ordinary client.
     pub also_for: &'static [Caller],
     pub run: fn(&Context<'_>, &[&[u8]]) -> Outcome,
+}
+
+/// Where a [`ServerCommand`] runs, if the store has a log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Place {
+    Origin,
+    /// It needs what only the leader knows.
+    Leader,
 }
 
 /// A subcommand, with the least and the most arguments after it.
@@ -385,6 +397,34 @@ impl Command {
         }
     }
 
+    /// Returns true if the leader of the log runs the command, unless its origin can answer it as a read.
+    pub fn runs_at_leader(&self) -> bool {
+        match self.handler {
+            Handler::Key(..)
+            | Handler::Keys(_)
+            | Handler::Across(_)
+            | Handler::Script(_)
+            | Handler::AllKeys(..)
+            | Handler::Publish(_) => true,
+            Handler::Server(server) => server.place == Place::Leader,
+            Handler::Subscribe(_)
+            | Handler::Unsubscribe(_)
+            | Handler::Connection(..)
+            | Handler::Operator(..)
+            | Handler::Login(..)
+            | Handler::Select(_)
+            | Handler::Control(_) => false,
+        }
+    }
+
+    /// Returns true if the command does nothing with these arguments but look keys up by their names.
+    pub fn only_reads_named_keys(&self, arguments: &[&[u8]]) -> bool {
+        matches!(
+            self.handler,
+            Handler::Key(..) | Handler::Keys(_) | Handler::Across(_)
+        ) && !self.may_write(arguments)
+    }
+
     pub fn runs_before_login(&self) -> bool {
         matches!(
             self.handler,
@@ -551,6 +591,34 @@ impl Command {
         Ok(1)
     }
 
+    /// Works like [`plan`](Command::plan) for a command that has one operation.
+    pub fn plan_one(
+        &self,
+        arguments: &[&[u8]],
+        database: Database,
+        now: i64,
+    ) -> Result<(KeyBytes, Operation), Reply> {
+        let mut planned = None;
+        let keep = |key, operation| planned = Some((key, operation));
+        self.plan(arguments, database, now, keep)?;
+        Ok(planned.expect("the command has an operation"))
+    }
+
+    /// Returns the operation of a command that may block, and what it waits for. Returns None if this call does not.
+    pub fn plan_wait(
+        &self,
+        arguments: &[&[u8]],
+        database: Database,
+        now: i64,
+    ) -> Result<Option<(Operation, Arc<Wait>)>, Reply> {
+        let (_, operation) = self.plan_one(arguments, database, now)?;
+        let Operation::Across(procedure) = &operation else {
+            return Ok(None);
+        };
+        let wait = procedure.wait.clone().filter(|it| it.timeout.is_some());
+        Ok(wait.map(|wait| (operation, wait)))
+    }
+
     /// Takes the replies to the command's `count` operations, and returns the command's reply.
     pub fn combine(&self, replies: &mut dyn Iterator<Item = Reply>, count: usize) -> Reply {
         let Handler::Keys(each) = self.handler else {
@@ -569,6 +637,7 @@ impl Command {
             Handler::AllKeys(.., run) => {
                 let mut survey = Survey {
                     service: &client.service,
+                    catalog: &**client.service.store.per_key(),
                     database: client.database,
                     memory: client.memory.sibling(),
                     transaction: None,

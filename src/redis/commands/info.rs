@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use super::connection::{REDIS_VERSION, SERVER_NAME};
 use super::definition::Handler::Server;
-use super::definition::{Caller, Command, Context, ServerCommand, command};
+use super::definition::{Caller, Command, Context, Place, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::role::Role;
+use super::sentinel;
 use super::server::eviction_policy;
-use super::{keyspace, sentinel};
 use crate::auth::{Action, Databases, Names, Principal, Right};
 use crate::protocol::databases::DATABASES;
+use crate::protocol::types::call_deadline;
 use crate::redis::pubsub::names::Kind;
 use crate::redis::sentinel::Port;
 use crate::redis::state::service::Service;
@@ -27,7 +28,8 @@ use crate::sys::{Instant, machine_memory, resident_memory, system_and_user_time}
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     command("info", -1, "[section ...]", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[Caller::Script], run: info,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Unlimited, place: Place::Origin,
+        also_for: &[Caller::Script], run: info,
     })),
 ];
 
@@ -75,7 +77,7 @@ fn info(context: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
     }
     if service.kind == Port::Data && is_wanted("keyspace") {
         let counts = if is_named("keyspace") {
-            Some(keyspace::count(&service.store)?)
+            Some(service.store.count_keys(call_deadline())?)
         } else {
             recent_counts(service)
         };
@@ -127,7 +129,10 @@ fn clients(service: &Service) -> String {
             &service.server.stats().open.unwrap_or(0),
         ),
         ("maxclients", &service.server.limits().max_connections),
-        ("blocked_clients", &service.waiters.count()),
+        (
+            "blocked_clients",
+            &(service.waiters.count() + service.blocked.count()),
+        ),
         ("tracking_clients", &0),
         ("clients_in_timeout_table", &0),
     ])
@@ -232,10 +237,7 @@ fn stats(service: &Service) -> String {
         ("rejected_connections", &0),
         ("evicted_clients", &evicted),
         ("expired_keys", &service.store.expired_values()),
-        (
-            "evicted_keys",
-            &service.store.evictor.evicted().unwrap_or(0),
-        ),
+        ("evicted_keys", &service.store.evicted().unwrap_or(0)),
         ("keyspace_hits", &statistics.lookups.hits.load(Relaxed)),
         ("keyspace_misses", &statistics.lookups.misses.load(Relaxed)),
         ("total_forks", &0),

@@ -8,9 +8,10 @@ use crate::node::redis_errors::Refusal;
 use crate::protocol::collections::{
     Collection, Contents, Damaged, Kind, LargeString, MAX_ITEM, stored_string,
 };
-use crate::protocol::large::Content;
+use crate::protocol::header::has_header;
+use crate::protocol::large::{Content, Draft};
+use crate::redis::state::engine::ValueLimits;
 use crate::redis::wire::reply::{Outcome, Reply, WRONG_TYPE};
-use crate::store::store::Store;
 use crate::store::{Entry, Value};
 
 /// The longest text of a number that an increment can compute.
@@ -98,22 +99,46 @@ pub(crate) struct KeyState {
     remote: Option<Arc<Content>>,
 }
 
+/// How often a [`Saved`] state is restored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Undo {
+    /// Restoring it is cheap, but the next change of a large collection copies the chunks on its path.
+    Likely,
+    /// A large collection goes on being changed in place. Restoring it repeats the changes since it was read.
+    Rare,
+}
+
+/// An earlier state of a key.
+pub(crate) struct Saved(KeyState, Undo);
+
+impl Saved {
+    pub fn restore(self) -> KeyState {
+        let Saved(mut state, undo) = self;
+        if undo == Undo::Rare
+            && let Some(draft) = state.draft_mut()
+        {
+            draft.rebuild();
+        }
+        state
+    }
+}
+
 impl KeyState {
-    pub fn new(entry: Option<Entry>, now: i64, store: &Store) -> KeyState {
+    pub fn new(entry: Option<Entry>, now: i64, limits: ValueLimits) -> KeyState {
         let entry = entry.unwrap_or_default();
         let content = entry.value.as_ref().and_then(Value::large);
         KeyState {
             remote: content.filter(|content| !content.is_whole()).cloned(),
             expiry: entry.expires_at().map_or(Expiry::Never, Expiry::At),
             version: entry.version,
-            max_collection: store.max_collection(),
+            max_collection: limits.max_collection,
             value: entry.value.map(Form::of),
             is_changed: false,
             computed_bytes: 0,
             hits: 0,
             misses: 0,
             now,
-            max_value: store.max_value(),
+            max_value: limits.max_value,
         }
     }
 
@@ -267,18 +292,27 @@ impl KeyState {
     }
 
     /// Takes the value out, in the form in which it is written to `key`. Blocks if it is remote.
-    pub fn take_value(&mut self, key: &[u8], store: &Store) -> Option<Value> {
-        let is_large = store.prefers_large(self.len(), self.patch_len().is_some());
+    ///
+    /// `prefers_large` gets the size of the value, and whether it is large now. A large value has at most `max_linked`
+    /// bytes with its patch.
+    pub fn take_value(
+        &mut self,
+        key: &[u8],
+        prefers_large: impl FnOnce(usize, bool) -> bool,
+        max_linked: usize,
+    ) -> Option<Value> {
+        let is_large = prefers_large(self.len(), self.patch_len().is_some());
         let flat = |string: &[u8]| Value::of(key, &stored_string(string));
         let string = |string: &[u8]| {
             if is_large {
-                LargeString::build(string).to_large(key, store.max_linked())
+                LargeString::build(string).to_large(key, max_linked)
             } else {
                 flat(string)
             }
         };
         Some(match self.value.take()? {
-            Form::Given(value) => flat(&value),
+            Form::Given(value) if has_header(&value) => flat(&value),
+            Form::Given(value) => value,
             Form::Stored(value) => string(&value),
             Form::Edited(bytes) => string(&bytes),
             // A value keeps its form if it is damaged, or if its chunks cannot be fetched.
@@ -286,12 +320,10 @@ impl KeyState {
                 if !is_large && let Ok(whole) = string.whole() {
                     flat(whole)
                 } else {
-                    string.to_large(key, store.max_linked())
+                    string.to_large(key, max_linked)
                 }
             }
-            Form::Collection(collection) => {
-                collection.into_value(key, is_large, store.max_linked())
-            }
+            Form::Collection(collection) => collection.into_value(key, is_large, max_linked),
             Form::Unreadable(value) => value.copy_until(key, None),
         })
     }
@@ -426,9 +458,36 @@ impl KeyState {
     }
 
     pub fn replace(&mut self, bytes: &[u8]) {
-        self.value = Some(Form::Given(Value::of(&[], bytes)));
-        self.computed_bytes += bytes.len();
+        self.replace_by(Value::of(&[], bytes));
+    }
+
+    /// Works like [`replace`](KeyState::replace) without a copy. The value must have no expiry of its own.
+    pub fn replace_by(&mut self, value: Value) {
+        self.computed_bytes += value.len();
+        self.value = Some(Form::Given(value));
         self.is_changed = true;
+    }
+
+    /// Saves the state, in such a way that the next changes need not copy the whole value.
+    pub fn save(&mut self, undo: Undo) -> Saved {
+        if let Some(Form::Collection(collection)) = &mut self.value {
+            // The collection remembers any damage, and the change reports it.
+            let _ = collection.make_cheap_to_undo();
+        }
+        let mut state = self.clone();
+        if undo == Undo::Rare
+            && let Some(draft) = state.draft_mut()
+        {
+            draft.release();
+        }
+        Saved(state, undo)
+    }
+
+    fn draft_mut(&mut self) -> Option<&mut Draft> {
+        match &mut self.value {
+            Some(Form::Collection(collection)) => collection.draft_mut(),
+            _ => None,
+        }
     }
 
     /// Takes over the value and the expiry of another key.

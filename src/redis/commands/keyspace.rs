@@ -1,30 +1,25 @@
 //! The commands that read all keys of the cluster. None of them is a snapshot: a key that is written or deleted
 //! meanwhile may or may not be included. In a script or a transaction, they also see the changes that it has made.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::slice;
+use std::collections::BTreeMap;
 
 use super::definition::Handler::AllKeys;
 use super::definition::{Access, Command, command};
-use super::key_state::KeyState;
 use super::operation::procedure::Survey;
 use super::rights::{Requirement, matching};
 use crate::auth::Names;
 use crate::base::budget::{Reservation, Use};
-use crate::diststore::{BusTopic, ListedKey};
-use crate::protocol::databases::{DATABASES, Database};
+use crate::diststore::BusTopic;
+use crate::protocol::databases::Database;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::scan::pages::Priority;
 use crate::redis::state::cursors;
-use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::{cursor, integer, is};
 use crate::redis::wire::glob::{self, Matcher};
 use crate::redis::wire::reply::{
     MAX_WORKING_BYTES, Outcome, Reply, SYNTAX_ERROR, TOO_MUCH_DATA, quoted,
 };
-use crate::store::access::{Count, Found, OPERATION_TIMEOUT, Purpose};
-use crate::store::store::Store;
-use crate::sys::{Instant, random_bits};
+use crate::sys::random_bits;
 
 const ALL: Requirement = |rights, _| rights.need_keys(Names::ALL);
 const SCANNED: Requirement = |rights, arguments| rights.need_keys(scanned(&arguments[1..]));
@@ -44,14 +39,11 @@ const DEFAULT_COUNT: usize = 100;
 /// The types of Redis. No key here is a stream.
 const TYPES: [&str; 6] = ["string", "list", "set", "zset", "hash", "stream"];
 
-/// `SCAN` with `TYPE` reads this many keys at a time.
-const TYPED_KEYS: usize = 128;
-
 /// The number of keys in a page of a listing by prefix. A larger page would wait for other listings.
 const SORTED_PAGE: usize = 1_000;
 
 /// About the most memory that a page of a listing takes, and the memory for each key in a short page.
-const PAGE_BYTES: usize = 4 * 1024 * 1024;
+pub(crate) const PAGE_BYTES: usize = 4 * 1024 * 1024;
 const KEY_BYTES: usize = 256;
 
 /// The keys that a script or a transaction has changed, with their types. The members list them as they were before.
@@ -113,12 +105,13 @@ fn scan(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     let _page = reserve_page(survey, count.unwrap_or(0))?;
     let (mut keys, mut next) = (Vec::new(), 0);
     if let Some(prefix) = survey.database.stored(glob::prefix(pattern)) {
-        (keys, next) = scan_page(survey.service, &prefix, cursor, count)?;
+        (keys, next) = scan_page(survey, &prefix, cursor, count)?;
     }
     let (mut matcher, changed) = (Matcher::new(pattern), Changed::of(survey));
     keys = select(survey.database, &mut matcher, changed.remove_from(keys))?;
     if let Some(wanted) = wanted_type {
-        keys = of_type(survey, &keys, wanted)?;
+        let memory = reserve_page(survey, usize::MAX)?;
+        keys = survey.catalog.of_type(keys, wanted, memory)?;
     }
     if next == 0 {
         keys.extend(select(
@@ -134,60 +127,21 @@ fn scan(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
     ]))
 }
 
-/// Returns the stored keys that have this type. Only its value tells the type of a key.
-fn of_type(survey: &Survey<'_>, keys: &[Vec<u8>], wanted: &str) -> Result<Vec<Vec<u8>>, Reply> {
-    let (store, mut memory, mut matching) = (
-        &survey.service.store,
-        reserve_page(survey, usize::MAX)?,
-        Vec::new(),
-    );
-    let keys = Vec::from_iter(keys.iter().map(|key| KeyBytes::from(&key[..])));
-    let mut reads = VecDeque::from_iter(keys.chunks(TYPED_KEYS));
-    while let Some(keys) = reads.pop_front() {
-        let is_alone = keys.len() == 1;
-        let has_room = move |length| is_alone || length <= PAGE_BYTES / TYPED_KEYS;
-        let found = store.read_some(
-            keys,
-            Purpose::Value,
-            has_room,
-            Instant::now() + OPERATION_TIMEOUT,
-        )?;
-        for (key, found) in keys.iter().zip(found) {
-            match found {
-                Found::Entry(entry) => {
-                    if KeyState::new(entry, store.date(), store).type_name() == wanted {
-                        matching.push(key.to_vec());
-                    }
-                }
-                Found::Dropped(length) => {
-                    memory.cover(length.max(memory.bytes()), Use::Buffer)?;
-                    reads.push_back(slice::from_ref(key));
-                }
-            }
-        }
-    }
-    Ok(matching)
-}
-
 /// Returns the stored keys with a prefix at the position `cursor` of a `SCAN`, and the next cursor.
 fn scan_page(
-    service: &Service,
+    survey: &Survey<'_>,
     prefix: &[u8],
     cursor: u64,
     count: Option<usize>,
 ) -> Result<(Vec<Vec<u8>>, u64), Reply> {
-    let store = &service.store;
-    let keys_of = |listed: Vec<ListedKey>| listed.into_iter().map(|listed| listed.key).collect();
+    let (service, catalog) = (survey.service, survey.catalog);
     // A walk around the ring visits all keys. If few keys have the prefix, one sorted page replaces the walk.
-    if cursor == 0 && !prefix.is_empty() {
-        let page = store.list_sorted(
-            prefix,
-            b"",
-            count.unwrap_or(SORTED_PAGE).min(SORTED_PAGE) as i32,
-        )?;
-        if page.cursor.is_none() {
-            return Ok((keys_of(page.keys), 0));
-        }
+    let few = count.unwrap_or(SORTED_PAGE).min(SORTED_PAGE);
+    if cursor == 0
+        && !prefix.is_empty()
+        && let Some(keys) = catalog.list_if_few(prefix, few)?
+    {
+        return Ok((keys, 0));
     }
     let Some(point) = cursors::point_of(cursor) else {
         return Ok((Vec::new(), 0));
@@ -198,13 +152,13 @@ fn scan_page(
     }
     // If no member remembers the key, the scan goes back, and so repeats keys instead of missing some.
     let first = key.as_deref().map_or(Key { point, bytes: b"" }, Key::new);
-    let page = store.list_from(first, prefix, count.unwrap_or(DEFAULT_COUNT))?;
+    let page = catalog.list_from(first, prefix, count.unwrap_or(DEFAULT_COUNT))?;
     let passed = page
         .keys
         .last()
         .map_or(first.point, |last| Key::new(last).point);
     let next = page
-        .next_key
+        .next
         .map_or(0, |next| service.cursors.before(Key::new(&next), passed));
     Ok((page.keys, next))
 }
@@ -234,13 +188,11 @@ fn keys(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
         return Ok(Reply::Array(names));
     };
     let mut memory = reserve_page(survey, usize::MAX)?;
-    let mut walk = survey.service.store.walk(&prefix, Priority::Low)?;
     let (mut matcher, changed) = (Matcher::new(pattern), Changed::of(survey));
     for key in select(survey.database, &mut matcher, changed.with_value(None))? {
         names.push(name_of(survey, &key));
     }
-    while let Some(part) = walk.next_part()? {
-        let keys = part.into_iter().map(|listed| listed.key).collect();
+    survey.catalog.walk(&prefix, Priority::Low, &mut |keys| {
         for key in select(survey.database, &mut matcher, changed.remove_from(keys))? {
             let name = name_of(survey, &key);
             bytes += name.stored_bytes() + size_of::<Reply>();
@@ -250,8 +202,8 @@ fn keys(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
             return Err(TOO_MUCH_DATA);
         }
         // The names are copied once more when the reply is encoded.
-        memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?;
-    }
+        Ok(memory.cover(PAGE_BYTES + 2 * bytes, Use::Buffer)?)
+    })?;
     Ok(Reply::Array(names))
 }
 
@@ -262,7 +214,7 @@ fn random_key(survey: &mut Survey<'_>, _: &[&[u8]]) -> Outcome {
     for mut cursor in [cursors::at(random as u32), 0] {
         loop {
             let keys;
-            (keys, cursor) = scan_page(survey.service, &prefix, cursor, None)?;
+            (keys, cursor) = scan_page(survey, &prefix, cursor, None)?;
             let mut keys = select(
                 survey.database,
                 &mut Matcher::new(b"*"),
@@ -281,15 +233,10 @@ fn random_key(survey: &mut Survey<'_>, _: &[&[u8]]) -> Outcome {
 }
 
 fn size(survey: &mut Survey<'_>, _: &[&[u8]]) -> Outcome {
-    let stored = count(&survey.service.store)?[survey.database.number()].keys;
+    let stored = survey.catalog.count(survey.database)?;
     let changes = survey.changes().into_iter();
     let added = changes.map(|it| i64::from(it.type_name.is_some()) - i64::from(it.had_value));
     Ok(Reply::Integer((stored + added.sum::<i64>()).max(0)))
-}
-
-/// Counts the keys of each database.
-pub(crate) fn count(store: &Store) -> Result<[Count; DATABASES], Reply> {
-    Ok(store.count_keys(Instant::now() + OPERATION_TIMEOUT)?)
 }
 
 /// Returns the names that `SCAN` visits with these options, of which the last `MATCH` counts.

@@ -8,16 +8,12 @@ use super::operation::procedure::Survey;
 use super::operation::{Operation, Parsed};
 use super::rights::Requirement;
 use crate::auth::Names;
-use crate::diststore::BusTopic;
 use crate::protocol::collections::{Collection, Kind};
 use crate::protocol::limits::MAX_KEY;
 use crate::protocol::updates::parse_number;
-use crate::redis::pubsub::broadcast;
 use crate::redis::state::client::Client;
 use crate::redis::wire::arguments::stored_key;
 use crate::redis::wire::reply::{Outcome, Reply};
-use crate::store::access::{OPERATION_TIMEOUT, Purpose};
-use crate::sys::Instant;
 
 const TO_READ: Requirement = |rights, arguments| rights.need_keys(Names::Exactly(arguments[1]));
 
@@ -87,23 +83,13 @@ fn encoding_of(collection: &Collection<'_>) -> &'static str {
     }
 }
 
-/// Asks all members, because each replica serves reads by itself, and because reading the key would end its idle time.
 fn idle_time(survey: &mut Survey<'_>, arguments: &[&[u8]]) -> Outcome {
-    let (store, key) = (
-        &survey.service.store,
-        stored_key(survey.database, arguments[1])?,
-    );
+    let key = stored_key(survey.database, arguments[1])?;
     if key.len() > MAX_KEY {
         return Ok(Reply::Nil);
     }
-    let answers = broadcast::ask(&store.bus, BusTopic::IDLE_TIME, &key)?;
-    if let Some(seconds) = answers.iter().filter_map(|answer| answer.count).min() {
-        return Ok(Reply::Integer(seconds));
+    match survey.changes().iter().find(|change| change.key == key) {
+        Some(change) => Ok(change.type_name.map_or(Reply::Nil, |_| Reply::Integer(0))),
+        None => survey.catalog.idle_time(&key),
     }
-    // The replicas may be nodes that have no Redis port.
-    let deadline = Instant::now() + OPERATION_TIMEOUT;
-    Ok(match store.read(&key, Purpose::Value, deadline)? {
-        Some(entry) if !entry.is_tombstone() => Reply::Integer(0),
-        _ => Reply::Nil,
-    })
 }

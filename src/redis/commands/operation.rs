@@ -6,16 +6,17 @@
 pub(crate) mod procedure;
 pub(crate) mod wait;
 
+use core::fmt::NumBuffer;
 use std::sync::Arc;
 
 use self::procedure::Procedure;
 use super::key_state::{Expiry, KeyState};
 use super::meter::Meter;
 use crate::protocol::collections::{Collection, Kind, MAX_ITEM_OVERHEAD};
+use crate::protocol::large::Attachment;
 use crate::protocol::updates::parse_number;
 use crate::redis::wire::reply::{NOT_AN_INTEGER, OVERFLOW, Outcome, Reply, flag};
 use crate::store::Value;
-use crate::store::store::Store;
 
 /// Changing a collection takes at least about as long as computing this many bytes.
 const EDIT_BYTES: usize = 256;
@@ -210,7 +211,6 @@ impl Operation {
     /// `pay` gets the bytes that a large reply or a long search needs in total. If it fails, so does this function.
     pub fn apply<E>(
         &self,
-        store: &Store,
         state: &mut KeyState,
         mut pay: impl FnMut(usize) -> Result<(), E>,
     ) -> Result<Reply, E> {
@@ -220,30 +220,28 @@ impl Operation {
             paid.is_ok()
         };
         let mut meter = Meter::new(&mut allow);
-        let (Ok(reply) | Err(reply)) = self.try_apply(store, state, &mut meter);
+        let (Ok(reply) | Err(reply)) = self.try_apply(state, &mut meter);
         state.computed_bytes += meter.spent;
         paid.inspect_err(|_| (state.hits, state.misses) = lookups)?;
         Ok(reply)
     }
 
-    /// Answers a query straight from the table, if it succeeds with little work. Also returns whether the key exists.
-    pub fn query_in_place(&self, store: &Store, key: &[u8]) -> Option<(Reply, bool)> {
+    /// Answers a query from the bytes of a stored value, if it succeeds with little work.
+    pub fn query_stored(&self, value: Option<(&[u8], Option<&Attachment>)>) -> Option<Reply> {
         let Self::Query(kind, query) = self else {
             return None;
         };
-        store.inspect_at_hand(key, |value| {
-            let collection = match value {
-                Some((value, attachment)) => Collection::stored(value, attachment)
-                    .filter(|collection| collection.kind() == *kind)?,
-                None => Collection::empty(*kind),
-            };
-            let reply = query(&collection, &mut Meter::new(&mut |_| false)).ok()?;
-            collection.check().ok()?;
-            Some((reply, value.is_some()))
-        })?
+        let collection = match value {
+            Some((value, attachment)) => Collection::stored(value, attachment)
+                .filter(|collection| collection.kind() == *kind)?,
+            None => Collection::empty(*kind),
+        };
+        let reply = query(&collection, &mut Meter::new(&mut |_| false)).ok()?;
+        collection.check().ok()?;
+        Some(reply)
     }
 
-    fn try_apply(&self, store: &Store, state: &mut KeyState, meter: &mut Meter<'_>) -> Outcome {
+    fn try_apply(&self, state: &mut KeyState, meter: &mut Meter<'_>) -> Outcome {
         if matches!(self, Self::Get | Self::GetOrNil) {
             meter.spend(state.copied_for(state.len()))?;
         }
@@ -255,7 +253,7 @@ impl Operation {
                 state.check_length(put.value.len())?;
                 let is_met = !(put.only_if_absent && state.exists());
                 if is_met {
-                    state.replace(&put.value);
+                    state.replace_by(put.value.clone());
                     state.set_expiry(put.expiry);
                 }
                 (put.reply)(is_met)
@@ -264,7 +262,7 @@ impl Operation {
             Self::Increment(amount) => {
                 let number = parse_number(state.string()?.unwrap_or(b"0")).ok_or(NOT_AN_INTEGER)?;
                 let sum = number.checked_add(*amount).ok_or(OVERFLOW)?;
-                state.replace(sum.to_string().as_bytes());
+                state.replace(sum.format_into(&mut NumBuffer::new()).as_bytes());
                 Reply::Integer(sum)
             }
             Self::Touch(expiry) => {
@@ -282,9 +280,6 @@ impl Operation {
             }
             Self::Update(.., change) | Self::Deletion(change) => change(state)?,
             Self::Addition(kind, growth, edit) => {
-                if !state.exists() {
-                    store.require_collections()?;
-                }
                 state.computed_bytes += EDIT_BYTES + growth;
                 state.edit(*kind, *growth, |collection| edit(collection, meter))?
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::definition::Handler::{Publish, Server, Subscribe, Unsubscribe};
-use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
+use super::definition::{ANY, Caller, Command, Context, Place, ServerCommand, command};
 use super::rights::{Rights, matching};
 use crate::auth::{Action, Names, Right};
 use crate::diststore::{BusMessage, BusTopic};
@@ -13,6 +13,7 @@ use crate::protocol::limits::MAX_KEY;
 use crate::redis::pubsub::broadcast;
 use crate::redis::pubsub::names::{Kind, unpack};
 use crate::redis::state::client::Client;
+use crate::redis::state::engine::Engine;
 use crate::redis::state::service::Service;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::glob;
@@ -34,7 +35,8 @@ pub(super) const COMMANDS: &[Command] = &[
         subcommands: &[
             ("channels", 0, 1), ("numsub", 0, ANY), ("numpat", 0, 0), ("shardchannels", 0, 1), ("shardnumsub", 0, ANY),
         ],
-        requires: inspect_right, effort: Effort::Unlimited, also_for: &[Caller::Script], run: inspect,
+        requires: inspect_right, effort: Effort::Unlimited, place: Place::Leader,
+        also_for: &[Caller::Script], run: inspect,
     })),
 ];
 
@@ -110,7 +112,18 @@ pub(crate) fn publication(
     kind: Kind,
     arguments: &[&[u8]],
 ) -> Result<Arc<BusMessage>, Reply> {
-    let (channel, payload, max) = (arguments[0], arguments[1], service.store.bus.max_body());
+    check_publication(service, kind, arguments)?;
+    let name = kind.name(arguments[0]);
+    Ok(broadcast::message(BusTopic::PUBLISH, &name, arguments[1]))
+}
+
+/// Checks the arguments of `PUBLISH` or `SPUBLISH`.
+pub(crate) fn check_publication(
+    service: &Service,
+    kind: Kind,
+    arguments: &[&[u8]],
+) -> Result<(), Reply> {
+    let (channel, payload, max) = (arguments[0], arguments[1], service.store.max_payload());
     check(kind, channel)?;
     if payload.len() > max {
         return Err(Reply::refused(
@@ -118,11 +131,7 @@ pub(crate) fn publication(
             format!("a message may have at most {max} bytes"),
         ));
     }
-    Ok(broadcast::message(
-        BusTopic::PUBLISH,
-        &kind.name(channel),
-        payload,
-    ))
+    Ok(())
 }
 
 fn inspect_right<'a>(rights: &Rights<'_>, arguments: &[&'a [u8]]) -> Option<Right<'a>> {
@@ -162,18 +171,18 @@ fn inspect(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcom
 }
 
 fn count_subscribers(service: &Service, kind: Kind, channels: &[&[u8]]) -> Outcome {
-    let mut questions = Vec::new();
-    for channel in channels {
-        check(kind, channel)?;
-        questions.push(broadcast::message(
-            BusTopic::COUNT_SUBSCRIBERS,
-            &kind.name(channel),
-            b"",
-        ));
-    }
-    let counts = channels
-        .iter()
-        .zip(broadcast::count(&service.store.bus, &questions)?);
+    channels.iter().try_for_each(|it| check(kind, it))?;
+    let names = channels.iter().map(|channel| kind.name(channel));
+    let counts = match &service.store {
+        Engine::Log(_) => {
+            Vec::from_iter(names.map(|name| service.directory.count_subscribers(&name) as i64))
+        }
+        Engine::PerKey(store) => {
+            let ask = |name: Vec<u8>| broadcast::message(BusTopic::COUNT_SUBSCRIBERS, &name, b"");
+            broadcast::count(&store.bus, &Vec::from_iter(names.map(ask)))?
+        }
+    };
+    let counts = channels.iter().zip(counts);
     Ok(Reply::Array(
         counts
             .flat_map(|(channel, count)| [Reply::Bytes(channel.to_vec()), Reply::Integer(count)])
@@ -182,9 +191,12 @@ fn count_subscribers(service: &Service, kind: Kind, channels: &[&[u8]]) -> Outco
 }
 
 fn list(service: &Service, kind: Kind, pattern: &[u8]) -> Result<BTreeSet<Vec<u8>>, Reply> {
+    let Engine::PerKey(store) = &service.store else {
+        return service.directory.list(kind, pattern);
+    };
     let mut all = BTreeSet::new();
     for answer in broadcast::ask(
-        &service.store.bus,
+        &store.bus,
         BusTopic::LIST_SUBSCRIPTIONS,
         &kind.name(pattern),
     )? {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::definition::Handler::Server;
-use super::definition::{Command, Context, ServerCommand, command};
+use super::definition::{Command, Context, Place, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use crate::base::location::Location;
 use crate::redis::sentinel::Port;
@@ -16,7 +16,8 @@ use crate::redis::workers::Effort;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     command("role", 1, "", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: role,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[], run: role,
     })),
 ];
 
@@ -36,7 +37,7 @@ impl Role {
                 Role::Unavailable
             };
         };
-        let Some(topology) = sentinel.topology(&service.store, Duration::ZERO) else {
+        let Some(topology) = sentinel.topology(service.store.per_key(), Duration::ZERO) else {
             return Role::Unavailable;
         };
         if topology.master.address != sentinel.address {

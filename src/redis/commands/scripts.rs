@@ -7,13 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::definition::Handler::{self, Server};
-use super::definition::{ANY, Command, Context, Eval, ServerCommand, command, declared_keys};
+use super::definition::{
+    ANY, Command, Context, Eval, Place, ServerCommand, command, declared_keys,
+};
 use super::rights::{ADMIN, Rights};
 use crate::auth::Right;
 use crate::diststore::BusTopic;
+use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
 use crate::redis::scripts::cache::{Cached, Origin};
+use crate::redis::scripts::interpreters::LONG_RUN;
 use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::scripts::lua::{Script, Sha};
 use crate::redis::state::client::Client;
@@ -33,14 +37,24 @@ pub(super) const COMMANDS: &[Command] = &[
     command("eval_ro", -3, EVAL, Handler::Script(Eval { by_sha: false, is_read_only: true })),
     command("script", -2, "LOAD|EXISTS|SHOW|FLUSH|KILL,[argument ...]", Server(ServerCommand {
         subcommands: &[("load", 1, 1), ("exists", 1, ANY), ("show", 1, 1), ("flush", 0, ANY), ("kill", 0, 0)],
-        requires: script_right, effort: Effort::Unlimited, also_for: &[], run: script,
+        requires: script_right, effort: Effort::Unlimited, place: Place::Leader,
+        also_for: &[], run: script,
     })),
     command("function", -2, "FLUSH", Server(ServerCommand {
-        subcommands: &[("flush", 0, ANY)], requires: ADMIN, effort: Effort::Brief, also_for: &[], run: function,
+        subcommands: &[("flush", 0, ANY)], requires: ADMIN, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[], run: function,
     })),
 ];
 
 pub(crate) const NO_SCRIPT: Reply = Reply::error("NOSCRIPT No matching script. Please use EVAL.");
+
+pub(crate) const NOT_FROM_SCRIPT: Reply =
+    Reply::error("ERR This command is not allowed from script");
+
+pub(crate) const TOO_MANY_VALUES: Reply = Reply::refusal(
+    Refusal::OverLimit,
+    "ERR a function in the script has too many arguments, results or levels of nesting, so the request has changed nothing",
+);
 
 /// A script of up to this many bytes compiles in about the time of a brief run.
 const SHORT_SCRIPT: usize = 8 * 1024;
@@ -99,6 +113,22 @@ impl Eval {
         };
         Ok((key, Arc::new(invocation)))
     }
+}
+
+pub(crate) fn out_of_time() -> Reply {
+    let time = LONG_RUN.time;
+    let message = format!(
+        "the request has exceeded the time limit of {time:?} for its scripts, so it has changed nothing"
+    );
+    Reply::refused(Refusal::OverLimit, message)
+}
+
+pub(crate) fn out_of_memory(limit: usize) -> Reply {
+    let message = format!(
+        "a script has exceeded its memory limit of {} MiB, so the request has changed nothing",
+        limit >> 20
+    );
+    Reply::refused(Refusal::OverLimit, message)
 }
 
 fn find(service: &Service, sha: &[u8], effort: Effort) -> Option<Arc<Cached>> {

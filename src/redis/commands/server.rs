@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::definition::Handler::Server;
-use super::definition::{ANY, Caller, Command, Context, ServerCommand, command};
+use super::definition::{ANY, Caller, Command, Context, Place, ServerCommand, command};
 use super::diagnostics;
 use super::rights::NO_RIGHT;
 use crate::protocol::databases::DATABASES;
@@ -17,16 +17,20 @@ use crate::redis::workers::Effort;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     command("config", -2, "GET|SET,name,[argument ...]", Server(ServerCommand {
-        subcommands: &[("get", 1, ANY)], requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: config,
+        subcommands: &[("get", 1, ANY)], requires: NO_RIGHT, effort: Effort::Unlimited, place: Place::Origin,
+        also_for: &[], run: config,
     })).with_children(&[diagnostics::CONFIG_SET]),
     command("latency", -2, "LATEST", Server(ServerCommand {
-        subcommands: &[("latest", 0, 0)], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[], run: latency,
+        subcommands: &[("latest", 0, 0)], requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[], run: latency,
     })),
     command("time", 1, "", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: time,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[Caller::Script], run: time,
     })),
     command("wait", 3, "replicas,timeout", Server(ServerCommand {
-        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, also_for: &[Caller::Script], run: wait,
+        subcommands: &[], requires: NO_RIGHT, effort: Effort::Brief, place: Place::Origin,
+        also_for: &[Caller::Script], run: wait,
     })),
 ];
 
@@ -49,7 +53,10 @@ fn config(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome
         ("maxmemory", store.memory().1.unwrap_or(0).to_string()),
         ("maxmemory-policy", eviction_policy(service).into()),
         ("port", service.port.to_string()),
-        ("proto-max-bulk-len", store.max_value().to_string()),
+        (
+            "proto-max-bulk-len",
+            store.value_limits().max_value.to_string(),
+        ),
         ("save", String::new()),
         (
             diagnostics::THRESHOLD,
@@ -100,7 +107,7 @@ fn wait(Context { service, .. }: &Context<'_>, arguments: &[&[u8]]) -> Outcome {
 
 /// Returns the policy of Redis that comes closest to what this node does.
 pub(super) fn eviction_policy(service: &Service) -> &'static str {
-    match service.store.evictor.evicted() {
+    match service.store.evicted() {
         Some(_) => "allkeys-lru",
         None => "noeviction",
     }

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use super::connection::{self, SERVER_NAME};
-use super::definition::{ANY, Access, Command, Context, Handler, ServerCommand, command};
+use super::definition::{ANY, Access, Command, Context, Handler, Place, ServerCommand, command};
 use super::rights::NO_RIGHT;
 use super::{
     algebra, bitmaps, diagnostics, expiry, flush, geo, hashes, hyperloglog, info, keys, keyspace,
@@ -20,7 +20,8 @@ use crate::redis::workers::Effort;
 const DESCRIBE: &[Command] = &[
     command("command", -1, "[COUNT|LIST|INFO|DOCS],[name ...]", Handler::Server(ServerCommand {
         subcommands: &[("count", 0, ANY), ("list", 0, ANY), ("info", 0, 1024), ("docs", 0, 1024)],
-        requires: NO_RIGHT, effort: Effort::Unlimited, also_for: &[], run: describe,
+        requires: NO_RIGHT, effort: Effort::Unlimited, place: Place::Origin,
+        also_for: &[], run: describe,
     })),
 ];
 
@@ -87,6 +88,26 @@ fn all() -> impl Iterator<Item = &'static Command> {
 pub(crate) fn resolve(words: &[&[u8]]) -> Option<&'static Command> {
     let command = find(words.first()?)?;
     Some(words.get(1).map_or(command, |word| command.resolve(word)))
+}
+
+/// Returns the command that a script calls with these words, of which there is at least one.
+pub(crate) fn resolve_call(words: &[&[u8]], is_read_only: bool) -> Result<&'static Command, Reply> {
+    let unknown = Reply::refusal(
+        Refusal::Unsupported,
+        "ERR Unknown command called from script",
+    );
+    let command = resolve(words).ok_or_else(|| unsupported(words[0]).unwrap_or(unknown))?;
+    if !command.accepts(words.len() - 1) {
+        let text = "ERR Wrong number of args calling command from script";
+        return Err(Reply::error(text));
+    }
+    if is_read_only
+        && (command.may_write(&words[1..]) || matches!(command.handler, Handler::Publish(_)))
+    {
+        let text = "ERR Write commands are not allowed from read-only scripts.";
+        return Err(Reply::error(text));
+    }
+    Ok(command)
 }
 
 /// Returns true if a port of this kind accepts the command.

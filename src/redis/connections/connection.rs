@@ -89,7 +89,7 @@ impl Connection {
     pub fn open(
         accepted: Accepted,
         service: &Arc<Service>,
-        updater: &Arc<Updater>,
+        updater: Option<Arc<Updater>>,
     ) -> Option<Connection> {
         let (server, peer, now) = (&accepted.server, accepted.peer, Instant::now());
         let stream = PolledStream::new(
@@ -105,7 +105,7 @@ impl Connection {
         let client = Client::new(service, &accepted);
         Some(Connection {
             input: Input::new(client.memory.sibling()),
-            session: Session::new(client, updater.clone(), server.limits.max_message),
+            session: Session::new(client, updater, server.limits.max_message),
             awaited: stream.is_handshaking().then_some(handshake),
             accepted,
             stream,

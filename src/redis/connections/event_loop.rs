@@ -23,12 +23,15 @@ use log::debug;
 
 use super::connection::{Connection, Next};
 use super::mailbox::Mailbox;
-use crate::redis::execution::need::{Answer, Need, SLICE_BYTES};
+use crate::base::budget::Waker;
+use crate::redis::execution::need::{Answer, LogCall, Need, SLICE_BYTES};
 use crate::redis::execution::updater::Updater;
+use crate::redis::state::service::Service;
 use crate::redis::workers::{Effort, Workers};
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::access::Calls;
+use crate::store::log::OnReply;
 use crate::sys::{Event, Instant, thread};
 
 /// How often all connections are searched for deadlines that are near.
@@ -81,7 +84,9 @@ enum Slot {
 }
 
 struct EventLoop {
-    updater: Arc<Updater>,
+    service: Arc<Service>,
+    /// None if the store has a log.
+    updater: Option<Arc<Updater>>,
     mailbox: Arc<Mailbox<Message>>,
     workers: Arc<Workers<Work>>,
     slots: Vec<Slot>,
@@ -100,13 +105,15 @@ struct EventLoop {
 
 /// Starts an event loop, which runs until it gets [`Message::Stop`].
 pub(crate) fn start(
-    updater: &Arc<Updater>,
+    service: &Arc<Service>,
+    updater: Option<Arc<Updater>>,
     max_workers: usize,
 ) -> io::Result<Arc<Mailbox<Message>>> {
     let (mailbox, is_crowded) = (Arc::new(Mailbox::new()?), Arc::new(AtomicBool::new(false)));
     let home = mailbox.clone();
     let event_loop = EventLoop {
-        updater: updater.clone(),
+        service: service.clone(),
+        updater,
         mailbox: mailbox.clone(),
         is_crowded: is_crowded.clone(),
         workers: Workers::new(max_workers, move |work: Work| {
@@ -167,8 +174,10 @@ impl EventLoop {
                     None => answered.push(served),
                 }
             }
-            if !needs.is_empty() {
-                self.start_calls(needs);
+            match self.updater.clone() {
+                _ if needs.is_empty() => (),
+                Some(updater) => self.start_calls(&updater, needs),
+                None => self.start_log_calls(needs),
             }
             for served in answered {
                 self.end_slice(served);
@@ -193,9 +202,35 @@ impl EventLoop {
         served.guarded(|connection| connection.begin_slice(scratch))?
     }
 
-    fn start_calls(&mut self, needs: Vec<(Served, Need)>) {
-        let service = self.updater.service.clone();
-        let mut calls = Calls::new(&service.store);
+    fn start_log_calls(&mut self, needs: Vec<(Served, Need)>) {
+        let mut calls = Vec::with_capacity(needs.len());
+        for (served, need) in needs {
+            match need {
+                Need::Log(call) => {
+                    let mailbox = self.mailbox.clone();
+                    let on_reply: OnReply = Box::new(move |reply| {
+                        let answer = Answer::Log(reply.map(Vec::from));
+                        let must_wake = mailbox.add(Message::Answered(served, answer));
+                        must_wake.then(|| Arc::new(move || mailbox.poller.wake()) as Waker)
+                    });
+                    calls.push((call, on_reply));
+                }
+                need => self.meet_without_store(served, need),
+            }
+        }
+        let store = self.service.store.log().expect("this node runs the log");
+        LogCall::start_all(calls, &store.log);
+    }
+
+    fn meet_without_store(&mut self, served: Served, need: Need) {
+        match need {
+            Need::Memory | Need::Login => self.end_slice(served),
+            need => self.hand_to_worker(Work::Meet(served, need)),
+        }
+    }
+
+    fn start_calls(&mut self, updater: &Arc<Updater>, needs: Vec<(Served, Need)>) {
+        let mut calls = Calls::new(updater.service.store.per_key());
         let (mut updating, mut jobs) = (Vec::new(), Vec::new());
         for (served, need) in needs {
             let mailbox = self.mailbox.clone();
@@ -210,14 +245,12 @@ impl EventLoop {
                     updating.push((served, mailbox));
                     jobs.push(job);
                 }
-                Need::Memory | Need::Login => self.end_slice(served),
-                Need::Worker => self.hand_to_worker(Work::Meet(served, need)),
+                need => self.meet_without_store(served, need),
             }
         }
         calls.start();
         if !jobs.is_empty() {
-            for ((served, mailbox), progress) in updating.into_iter().zip(self.updater.submit(jobs))
-            {
+            for ((served, mailbox), progress) in updating.into_iter().zip(updater.submit(jobs)) {
                 progress.then(move |mut progress| {
                     mailbox.post(Message::Answered(
                         served,

@@ -29,13 +29,17 @@ impl<T> Mailbox<T> {
     }
 
     pub fn post(&self, message: T) {
-        let mut contents = self.contents.lock();
-        contents.messages.push(message);
-        let was_asleep = mem::take(&mut contents.is_asleep);
-        drop(contents);
-        if was_asleep {
+        if self.add(message) {
             self.poller.wake();
         }
+    }
+
+    /// Adds a message. Returns true if the caller must wake the poller.
+    #[must_use]
+    pub fn add(&self, message: T) -> bool {
+        let mut contents = self.contents.lock();
+        contents.messages.push(message);
+        mem::take(&mut contents.is_asleep)
     }
 
     /// Arranges for the next message to wake the poller. Returns false if there are messages already.

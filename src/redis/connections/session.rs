@@ -5,22 +5,25 @@
 //!
 //! `intake` takes each request from the input, `dispatch` decides what becomes of it, and `batches` runs the batches.
 //! `blocked` runs a blocking command, for which all later requests wait.
+//!
+//! If the store has a log, `forwarding` takes the place of the pipeline, `batches` and `blocked`.
 
 mod batches;
 mod blocked;
 mod dispatch;
+mod forwarding;
 mod intake;
 
+use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{iter, mem};
 
 use self::blocked::Blocked;
+use super::forwarder::Forwarder;
 use crate::base::budget::{Shortage, UNIT};
 use crate::protocol::placement::KeyBytes;
 use crate::redis::execution::batch::Batch;
 use crate::redis::execution::exec::Exec;
-use crate::redis::execution::need::Answer;
 use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::KeyTask;
 use crate::redis::execution::transaction::Transaction;
@@ -30,7 +33,6 @@ use crate::redis::state::clients::Backlog;
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
-use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
 use crate::rpc::stats::CloseReason;
 use crate::store::store::Store;
@@ -58,7 +60,9 @@ pub(crate) struct Session {
     /// Set once no further request will be handled. The replies so far should still be sent.
     pub end: Option<Result<(), Closing>>,
     pub transaction: Transaction,
-    updater: Arc<Updater>,
+    /// A session has an updater or, if the store has a log, a forwarder.
+    updater: Option<Arc<Updater>>,
+    forwarder: Option<Box<Forwarder>>,
     pipeline: Pipeline,
     running: Option<Box<(Batch, Purpose)>>,
     blocked: Option<Box<Blocked>>,
@@ -73,8 +77,10 @@ pub(crate) struct Session {
 
 impl Session {
     /// Creates a session whose requests and transactions may have up to `max_message` bytes.
-    pub fn new(client: Client, updater: Arc<Updater>, max_message: usize) -> Session {
+    pub fn new(client: Client, updater: Option<Arc<Updater>>, max_message: usize) -> Session {
+        let log = client.service.store.log().map(|store| &store.log);
         Session {
+            forwarder: log.map(|log| Box::new(Forwarder::new(log, &client))),
             client,
             updater,
             output: Output::default(),
@@ -92,7 +98,12 @@ impl Session {
 
     /// Returns true while a batch is running.
     pub fn is_busy(&self) -> bool {
-        self.running.is_some()
+        self.running.is_some() || self.forwarder.as_ref().is_some_and(|it| it.is_closed())
+    }
+
+    /// Returns true if no earlier command waits for its reply, apart from those of a running batch.
+    fn is_caught_up(&self) -> bool {
+        self.pipeline.is_empty() && self.forwarder.as_ref().is_none_or(|it| it.is_empty())
     }
 
     /// Returns the time until which a bulk edit may wait for more commands, if one is waiting.
@@ -130,12 +141,13 @@ impl Session {
     pub fn clear(&mut self) {
         (self.output, self.transaction, self.pipeline) = Default::default();
         (self.running, self.blocked, self.client.subscriber) = (None, None, None);
+        self.forwarder.iter_mut().for_each(|it| it.clear());
         self.settle();
         self.report();
     }
 
     fn held_bytes(&mut self) -> usize {
-        if !self.is_busy() && self.pipeline.is_empty() && !self.transaction.is_queueing() {
+        if !self.is_busy() && self.is_caught_up() && !self.transaction.is_queueing() {
             self.command_bytes = 0;
         }
         self.command_bytes + self.transaction.watched_bytes() + self.output.memory()
@@ -143,6 +155,10 @@ impl Session {
 
     pub fn is_blocked(&self) -> bool {
         self.blocked.is_some()
+            || self
+                .forwarder
+                .as_ref()
+                .is_some_and(|it| it.blocked.is_some())
     }
 
     /// Updates what `CLIENT LIST` shows about this connection.
@@ -167,26 +183,14 @@ impl Session {
         self.running = Some(Box::new((batch, purpose)));
     }
 
-    /// Takes the answer to the last need.
-    pub fn accept(&mut self, answer: Answer, effort: Effort) {
-        if let Answer::Published(answers) = answer {
-            let (pipeline, time) = (mem::take(&mut self.pipeline), self.take_time());
-            return pipeline.answer_publications(answers, &self.client, &mut self.output, time);
-        }
-        let (batch, _) = self
-            .running
-            .as_deref_mut()
-            .expect("only a batch calls the store");
-        batch.accept(&self.client.service, answer, effort);
-    }
-
     fn store(&self) -> &Store {
-        &self.client.service.store
+        self.client.service.store.per_key()
     }
 
     /// Ends the session with an error that explains the shortage.
     pub fn end_for(&mut self, shortage: Shortage) {
         self.blocked = None;
+        self.forwarder.iter_mut().for_each(|it| it.clear());
         self.answer(UNKNOWN, &shortage.into());
         let reason = match shortage {
             Shortage::TooLarge(_) => CloseReason::TooLarge,
@@ -202,7 +206,7 @@ impl Session {
 
     /// Works like [`refuse`](Session::refuse), and reports a refusal under the name that the client has sent.
     fn refuse_as(&mut self, name: &'static str, sent: &str, error: &Reply) -> Handled {
-        if !self.pipeline.is_empty() {
+        if !self.is_caught_up() {
             return Handled::AfterPipeline;
         }
         self.transaction.fail();
@@ -220,6 +224,11 @@ impl Session {
     }
 
     fn answer(&mut self, name: &'static str, reply: &Reply) {
+        if let Some(forwarder) = &mut self.forwarder
+            && !forwarder.is_empty()
+        {
+            return forwarder.add_reply(name, reply.clone());
+        }
         if self.client.is_closing {
             self.end = Some(Ok(()));
             if !self.end_subscriptions() {

@@ -86,7 +86,7 @@ impl Batch {
         tasks: Vec<KeyTask>,
         counts: impl ExactSizeIterator<Item = usize>,
     ) -> Batch {
-        let (commands, store) = (Commands::new(tasks, counts), &client.service.store);
+        let (commands, store) = (Commands::new(tasks, counts), client.service.store.per_key());
         let mut later_stages =
             commands.stages(|tasks| store.can_transact(tasks.iter().map(|(key, _)| &key[..])));
         later_stages.reverse();
@@ -190,7 +190,11 @@ impl Batch {
                 self.memory.begin_step();
                 match found {
                     Found::Entry(entry) => {
-                        let state = KeyState::new(entry, service.store.date(), &service.store);
+                        let state = KeyState::new(
+                            entry,
+                            service.store.date(),
+                            service.store.value_limits(),
+                        );
                         self.finish_read(service, state, effort);
                     }
                     Found::Dropped(length) => self.park(Shortfall(length)),
@@ -201,7 +205,7 @@ impl Batch {
             Answer::Updated(progress) => {
                 self.finish_update(progress.unwrap_or(Progress::Failed(usize::MAX, PANICKED)))
             }
-            Answer::Published(_) => unreachable!("a batch publishes nothing"),
+            Answer::Published(_) | Answer::Log(_) => unreachable!("a batch makes no such call"),
         }
         self.release();
     }

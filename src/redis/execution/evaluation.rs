@@ -12,6 +12,7 @@ use super::workspace::Workspace;
 use crate::diststore::BusTopic;
 use crate::node::redis_errors::Refusal;
 use crate::redis::commands::operation::Operation;
+use crate::redis::commands::scripts::{self, TOO_MANY_VALUES};
 use crate::redis::pubsub::broadcast;
 use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
 use crate::redis::scripts::invocation::{Effects, Invocation};
@@ -33,11 +34,6 @@ const MAX_COPIED: usize = 3 << 30;
 const TOO_MUCH_WORK: Reply = Reply::refusal(
     Refusal::OverLimit,
     "ERR the transaction changes a large value too often; send fewer commands at a time",
-);
-
-const TOO_MANY_VALUES: Reply = Reply::refusal(
-    Refusal::OverLimit,
-    "ERR a function in the script has too many arguments, results or levels of nesting, so the request has changed nothing",
 );
 
 /// The attempts at a task, in their order. Its scripts start again in the next one if they have reached a limit.
@@ -254,9 +250,11 @@ impl<'a> Evaluation<'a> {
         invocation: &Invocation,
         Run { memory, limits, .. }: &mut Run<'_>,
     ) -> (Result<Reply, Stopped>, Trace) {
+        let [keys, values] = [&invocation.keys, &invocation.values]
+            .map(|words| Vec::from_iter(words.iter().map(Vec::as_slice)));
         let arguments = Arguments {
-            keys: &invocation.keys,
-            values: &invocation.values,
+            keys: &keys,
+            values: &values,
             seed: invocation.seed,
             resp: invocation.resp,
         };
@@ -301,7 +299,10 @@ impl<'a> Evaluation<'a> {
         let questions = unknown
             .iter()
             .map(|name| broadcast::message(BusTopic::COUNT_RECEIVERS, name, b""));
-        let counts = broadcast::count(&self.service.store.bus, &Vec::from_iter(questions));
+        let counts = broadcast::count(
+            &self.service.store.per_key().bus,
+            &Vec::from_iter(questions),
+        );
         let counts =
             counts.map_err(|error| Interrupt::Failed(self.failure.insert(error).clone()))?;
         let was_wrong = counts.iter().any(|count| *count != 0);
@@ -373,25 +374,13 @@ impl<'a> Evaluation<'a> {
             (Err(Stopped::Values), _) => Ok(TOO_MANY_VALUES),
             (_, Some(interrupt)) if !matches!(interrupt, Interrupt::Slow) => Err(interrupt),
             _ if run.attempt == Attempt::Brief => Err(Interrupt::Slow),
-            (Err(Stopped::Time), _) => Ok(Reply::refused(
-                Refusal::OverLimit,
-                format!(
-                    "the request has exceeded the time limit of {:?} for its scripts, so it has changed nothing",
-                    LONG_RUN.time
-                ),
-            )),
+            (Err(Stopped::Time), _) => Ok(scripts::out_of_time()),
             _ if run.attempt == Attempt::Long
                 && self.limits(Attempt::WithLoan).memory > limits.memory =>
             {
                 Err(Interrupt::Slow)
             }
-            _ => Ok(Reply::refused(
-                Refusal::OverLimit,
-                format!(
-                    "a script has exceeded its memory limit of {} MiB, so the request has changed nothing",
-                    limits.memory >> 20
-                ),
-            )),
+            _ => Ok(scripts::out_of_memory(limits.memory)),
         }
     }
 }

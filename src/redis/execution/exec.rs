@@ -31,11 +31,11 @@ pub(crate) struct Queued {
 }
 
 impl Queued {
-    fn arguments(&self) -> Vec<&[u8]> {
+    pub fn arguments(&self) -> Vec<&[u8]> {
         self.arguments.iter().map(Vec::as_slice).collect()
     }
 
-    fn logged(&self) -> Vec<Vec<u8>> {
+    pub fn logged(&self) -> Vec<Vec<u8>> {
         let (name, mut words) = (
             self.command.first_name().to_ascii_uppercase(),
             self.arguments(),

@@ -163,7 +163,7 @@ impl Group {
         entry: Option<Entry>,
         effort: Effort,
     ) -> Applied {
-        let workspace = Workspace::of_one_key(&service.store, &self.key, entry);
+        let workspace = Workspace::of_one_key(service.store.per_key(), &self.key, entry);
         if effort == Effort::Brief && workspace.has_remote_value() {
             return Applied::Restart;
         }
@@ -200,7 +200,7 @@ impl Group {
     ) -> Applied {
         let expected = self.keys().cloned().collect();
         let reader = Reader::new(transaction, self.purpose(), self.deadline(), expected);
-        let workspace = Workspace::new(&service.store, Source::Cluster(reader));
+        let workspace = Workspace::new(service.store.per_key(), Source::Cluster(reader));
         self.apply(service, workspace, self.jobs.len(), Effort::Unlimited)
     }
 
@@ -235,7 +235,11 @@ impl Group {
         if let Some(key) = publisher
             && workspace.tally.has_writer
         {
-            match Announcement::open(&service.store, &key, &self.outbox(&mut progress).messages) {
+            match Announcement::open(
+                service.store.per_key(),
+                &key,
+                &self.outbox(&mut progress).messages,
+            ) {
                 Ok(opened) => announcement = Some(opened),
                 Err(error) => {
                     self.fail(&error);
@@ -266,7 +270,7 @@ impl Group {
                 .statistics
                 .record_reads(round.tally.hits, round.tally.misses);
             self.outbox(&mut round.progress)
-                .send(&service.store.bus, round.announcement);
+                .send(&service.store.per_key().bus, round.announcement);
             return self.report(round.progress);
         }
         if let Some(announcement) = round.announcement.take()

@@ -15,11 +15,13 @@
 //! | `script_host`, `operator` | Run a script's commands, and apply an operation. |
 //! | `workspace` | Holds the keys of a round. |
 //! | `writes`, `need` | Turn operations into writes, and call the store. |
+//! | `catalog` | Lists and flushes the keys of all members. |
 //! | `task` | Defines what can happen at one instant. |
 //! | `memory` | Reserves the memory for values and replies. |
 
 pub(super) mod arrivals;
 pub(super) mod batch;
+mod catalog;
 pub(super) mod contention;
 pub(super) mod evaluation;
 pub(super) mod exec;

@@ -17,6 +17,8 @@ use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Executed, WriteRequest};
 use crate::store::access::{Calls, Found, HasRoom, Purpose};
 use crate::store::bus::Answers;
+use crate::store::local::Index;
+use crate::store::log::{Body, Language, Log, OnReply, Patience, reply_alone};
 use crate::store::store::Store;
 use crate::sys::Instant;
 
@@ -30,6 +32,7 @@ pub(crate) const SLICE_BYTES: usize = 128 * 1024;
 pub(crate) enum Need {
     Store(StoreCall),
     Update(Job),
+    Log(LogCall),
     Worker,
     /// Memory that others are using. The connection is woken once it has the memory.
     Memory,
@@ -49,6 +52,40 @@ pub(crate) enum StoreCall {
     Publish(Vec<Arc<BusMessage>>),
 }
 
+pub(crate) enum LogCall {
+    Submit(Body),
+    /// Waits until this node has applied the frame. The reply is empty.
+    Await(Index),
+}
+
+impl LogCall {
+    /// Starts calls, whose requests then share a message and a frame. Never blocks.
+    pub fn start_all(calls: Vec<(LogCall, OnReply)>, log: &Log) {
+        let mut requests = Vec::with_capacity(calls.len());
+        for (call, on_reply) in calls {
+            match call {
+                LogCall::Submit(body) => requests.push((body, Patience::Limited(on_reply))),
+                LogCall::Await(index) => {
+                    let on_applied =
+                        |result: Result<(), _>| reply_alone(on_reply, result.map(|()| &b""[..]));
+                    log.local.when_applied(index, Box::new(on_applied));
+                }
+            }
+        }
+        if !requests.is_empty() {
+            log.submit(Language::Redis, requests);
+        }
+    }
+
+    /// Makes the call on this thread. Blocks.
+    pub fn wait(self, log: &Log) -> Result<Vec<u8>, StoreError> {
+        match self {
+            LogCall::Submit(body) => log.call(Language::Redis, body),
+            LogCall::Await(index) => log.local.wait_until_applied(index).map(|()| Vec::new()),
+        }
+    }
+}
+
 /// The result of a call or an update.
 pub(crate) enum Answer {
     Read(Result<Found, StoreError>),
@@ -56,6 +93,7 @@ pub(crate) enum Answer {
     /// The job has no progress if its group has panicked.
     Updated(Option<Progress>),
     Published(Result<Answers, StoreError>),
+    Log(Result<Vec<u8>, StoreError>),
 }
 
 impl StoreCall {

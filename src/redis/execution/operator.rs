@@ -109,12 +109,18 @@ impl<'w, 'a> Operator<'w, 'a> {
         let length = operation.written_length(self.workspace.state(position));
         self.pay_for_value(position, length)?;
         let computed = self.workspace.tally.computed_bytes + length;
+        if matches!(operation, Operation::Addition(..))
+            && !self.workspace.state(position).exists()
+            && let Err(refusal) = store.require_collections()
+        {
+            return Ok(refusal.into());
+        }
         let kept = self.reply_bytes;
         let pay = |more| allowance.pay(computed, kept + more);
         pay(0)?;
-        let reply = self.workspace.with(position, may_change, |state| {
-            operation.apply(store, state, pay)
-        })?;
+        let reply = self
+            .workspace
+            .with(position, may_change, |state| operation.apply(state, pay))?;
         self.workspace.tally.has_writer |= may_change;
         if let Reply::Bytes(copied) = &reply {
             self.workspace.tally.computed_bytes += copied.len();
@@ -227,6 +233,7 @@ impl Keys for Operator<'_, '_> {
         }
         let outcome = run(&mut Survey {
             service: self.service,
+            catalog: self.workspace.store,
             database,
             memory: self.allowance.memory.sibling(),
             transaction: Some(self),

@@ -28,6 +28,7 @@ use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::bus::Answers;
+use crate::store::local::Index;
 use crate::sys::Instant;
 
 /// A pipeline runs once it has this many tasks or messages. A request with more words needs a worker.
@@ -48,6 +49,8 @@ pub(crate) enum Handled {
     AfterPipeline,
     NeedsWorker,
     AfterLogin,
+    /// It reads a key that this frame of the log may change.
+    AfterFrame(Index),
 }
 
 /// A command that waits for the replies to this many tasks.

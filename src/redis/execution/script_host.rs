@@ -10,10 +10,10 @@ use super::operator::{Allowance, Operator};
 use super::task::Interrupt;
 use super::workspace::Workspace;
 use crate::auth::Principal;
-use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::redis::commands::definition::{Caller, Command, Context, Handler};
 use crate::redis::commands::pubsub::{self, MESSAGE_OVERHEAD};
+use crate::redis::commands::scripts::NOT_FROM_SCRIPT;
 use crate::redis::commands::table;
 use crate::redis::pubsub::names::Kind;
 use crate::redis::scripts::invocation::{Effects, Invocation};
@@ -154,26 +154,8 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
     }
 
     fn execute(&mut self, words: &[&[u8]]) -> Result<Reply, Failure> {
-        let (name, arguments) = (words[0], &words[1..]);
-        let Some(command) = table::resolve(words) else {
-            let unknown = Reply::refusal(
-                Refusal::Unsupported,
-                "ERR Unknown command called from script",
-            );
-            return Err(table::unsupported(name).unwrap_or(unknown).into());
-        };
-        if !command.accepts(arguments.len()) {
-            return Err(
-                Reply::error("ERR Wrong number of args calling command from script").into(),
-            );
-        }
-        if self.invocation.is_read_only
-            && (command.may_write(arguments) || matches!(command.handler, Handler::Publish(_)))
-        {
-            return Err(
-                Reply::error("ERR Write commands are not allowed from read-only scripts.").into(),
-            );
-        }
+        let command = table::resolve_call(words, self.invocation.is_read_only)?;
+        let arguments = &words[1..];
         if let Principal::Client(user) = &self.invocation.principal
             && let Some(right) = command.missing_right(user, self.database, arguments)
         {
@@ -203,7 +185,7 @@ impl<'w, 'a> ScriptHost<'w, 'a> {
                 self.database = select(self.service, arguments)?;
                 Ok(OK)
             }
-            _ => Err(Reply::error("ERR This command is not allowed from script").into()),
+            _ => Err(NOT_FROM_SCRIPT.into()),
         }
     }
 

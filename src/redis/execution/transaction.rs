@@ -1,6 +1,7 @@
 //! `Transaction`: the watched keys and the queued commands of a connection.
 
 use std::collections::BTreeMap;
+use std::mem;
 
 use super::exec::{Exec, Queued};
 use super::need::SLICE_BYTES;
@@ -150,6 +151,15 @@ impl Transaction {
         OK
     }
 
+    /// Records keys that the leader of the log watches for the client. They need no versions.
+    pub fn remember(&mut self, keys: Vec<KeyBytes>) {
+        self.watched.extend(keys.into_iter().map(|key| (key, 0)));
+    }
+
+    pub fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
     /// Returns the memory of the watched keys.
     pub fn watched_bytes(&self) -> usize {
         self.watched_bytes
@@ -171,6 +181,7 @@ impl Transaction {
                     "ERR Command 'monitor' not allowed inside a transaction",
                 ));
             }
+            _ if service.store.log().is_some() => false,
             Handler::Publish(_) => true,
             Handler::Script(eval) => eval.may_publish(service, arguments),
             _ => command.is_slow(),
@@ -205,10 +216,16 @@ impl Transaction {
 
     /// Begins `EXEC`, and returns the transaction's task, if it has one.
     pub fn begin_exec(
-        self,
+        mut self,
         client: &Client,
         effort: Effort,
     ) -> Result<(Exec, Option<KeyTask>), Reply> {
+        let watched = Vec::from_iter(mem::take(&mut self.watched));
+        Exec::begin(client, self.into_queue()?, watched, effort)
+    }
+
+    /// Returns the queued commands, or the reason why `EXEC` must not run them.
+    pub fn into_queue(self) -> Result<Vec<Queued>, Reply> {
         let queue = match self.stage {
             Stage::Open(queue) => queue,
             Stage::Failed(error) => return Err(Reply::error(error)),
@@ -219,11 +236,6 @@ impl Transaction {
                 "EXECABORT Transaction discarded because an earlier WATCH on this connection has failed.",
             ));
         }
-        Exec::begin(
-            client,
-            queue.commands,
-            self.watched.into_iter().collect(),
-            effort,
-        )
+        Ok(queue.commands)
     }
 }

@@ -83,7 +83,7 @@ impl Updater {
     /// may be unavailable for long, because the write would share their fate.
     pub fn is_in_transaction(&self, key: &[u8]) -> bool {
         self.transactions.load(Relaxed) > 0
-            && self.service.store.can_transact_on_all_keys()
+            && self.service.store.per_key().can_transact_on_all_keys()
             && self.queues.lock().arrivals.is_claimed(key)
     }
 
@@ -161,7 +161,7 @@ impl Updater {
             if steps.is_empty() {
                 return;
             }
-            let mut calls = Calls::new(&self.service.store);
+            let mut calls = Calls::new(self.service.store.per_key());
             for (group, step) in steps {
                 self.run_round(group, step, Some(&mut calls));
             }
@@ -185,7 +185,9 @@ impl Updater {
             step = match (step, &mut calls) {
                 (Step::Begin, _) => self.begin(&mut group, effort),
                 (Step::Apply(entry), _) => self.apply(&mut group, entry, effort),
-                (Step::Call(call), None) => self.accept(&mut group, call.wait(&self.service.store)),
+                (Step::Call(call), None) => {
+                    self.accept(&mut group, call.wait(self.service.store.per_key()))
+                }
                 (Step::Call(call), Some(calls)) => return self.start_call(group, call, calls),
                 (Step::MoveToWorker, _) => return self.hand_to_worker(group),
                 (Step::End, _) => return self.schedule([(group, Step::End)]),
@@ -226,7 +228,7 @@ impl Updater {
         if effort == Effort::Brief {
             return Step::MoveToWorker;
         }
-        let Some(entry) = self.service.store.read_in_turn(&group.key, turn) else {
+        let Some(entry) = self.service.store.per_key().read_in_turn(&group.key, turn) else {
             back_off(group);
             return Step::Call(group.read());
         };
@@ -250,7 +252,7 @@ impl Updater {
             Applied::Done => Step::End,
         };
         if let Some(turn) = group.turn.take() {
-            self.service.store.give_up_turn(&group.key, turn);
+            self.service.store.per_key().give_up_turn(&group.key, turn);
         }
         step
     }
@@ -258,7 +260,7 @@ impl Updater {
     /// Runs a round on several keys, and repeats it until it has not lost. Blocks.
     fn transact(&self, group: &mut Group) {
         let service = &self.service;
-        let mut transaction = service.store.transaction(group.deadline());
+        let mut transaction = service.store.per_key().transaction(group.deadline());
         while !group.jobs.is_empty() {
             if let Err(error) = transaction.begin(group.keys().map(|key| &key[..])) {
                 group.fail(&error.into());
@@ -301,7 +303,9 @@ impl Updater {
                 });
                 group.finish(&self.service, outcome);
             }
-            Answer::Updated(_) | Answer::Published(_) => unreachable!("a round reads and writes"),
+            Answer::Updated(_) | Answer::Published(_) | Answer::Log(_) => {
+                unreachable!("a round reads and writes")
+            }
         }
         Step::End
     }

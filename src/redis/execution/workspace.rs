@@ -20,6 +20,7 @@ use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Terms, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::procedure::Change;
+use crate::redis::state::engine::ValueLimits;
 use crate::store::Entry;
 use crate::store::access::{Found, Purpose, Seen, Transaction};
 use crate::store::store::Store;
@@ -178,7 +179,7 @@ impl<'a> Workspace<'a> {
     }
 
     pub fn blank(&self) -> KeyState {
-        KeyState::new(None, self.now, self.store)
+        KeyState::new(None, self.now, ValueLimits::of(self.store))
     }
 
     /// Lets the next job pay for the values that it uses, although earlier jobs have paid too.
@@ -371,7 +372,9 @@ impl<'a> Workspace<'a> {
                 ..Terms::default()
             };
             changes.has_collection |= state.kind().is_some();
-            let value = state.take_value(&key, self.store);
+            let prefers_large = |size, is_large| self.store.prefers_large(size, is_large);
+            let value = state.take_value(&key, prefers_large, self.store.max_linked());
+            let value = value.map(|value| value.with_key(&key));
             changes
                 .writes
                 .push(client_write(self.store, &key, value, terms, state.expiry));
@@ -387,7 +390,7 @@ impl<'a> Workspace<'a> {
     }
 
     fn add(&mut self, key: KeyBytes, entry: Option<Entry>) -> usize {
-        let mut state = KeyState::new(entry, self.now, self.store);
+        let mut state = KeyState::new(entry, self.now, ValueLimits::of(self.store));
         let (position, version) = (self.slots.len(), state.version);
         if let Source::Cluster(reader) = &self.source {
             state.version = reader.transaction.version_without_attempts(&key, version);

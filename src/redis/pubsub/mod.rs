@@ -14,6 +14,7 @@
 pub(super) mod announcement;
 pub(super) mod board;
 pub(super) mod broadcast;
+pub(super) mod directory;
 pub(super) mod hub;
 pub(super) mod inbox;
 pub(super) mod names;

@@ -1,7 +1,9 @@
 //! The names of subscriptions, and the form in which a list of them travels between nodes.
 
+use serde::{Deserialize, Serialize};
+
 /// The kinds of subscription. A *name* is the byte of its kind followed by a channel or a pattern.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Channel = 0,
     Pattern = 1,

@@ -4,8 +4,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64};
 
+use super::blocked::BlockedClients;
 use super::clients::Clients;
 use super::cursors::Cursors;
+use super::engine::Engine;
 use super::logins::Logins;
 use super::password::Password;
 use super::slow_log::SlowLog;
@@ -18,6 +20,7 @@ use crate::diststore::{BusAnswer, BusMessage, BusTopic};
 use crate::node::redis_errors::RedisErrors;
 use crate::redis::pubsub::board::Board;
 use crate::redis::pubsub::broadcast;
+use crate::redis::pubsub::directory::Directory;
 use crate::redis::pubsub::hub::Hub;
 use crate::redis::scripts::cache::{Origin, ScriptCache};
 use crate::redis::scripts::interpreters::Interpreters;
@@ -25,7 +28,6 @@ use crate::redis::sentinel::{self, Port, Sentinel};
 use crate::rpc::server::{Server, ServerHandle};
 use crate::rpc::tls::identity::ClientCertificates;
 use crate::store::bus::receiver::{Delivery, Listener};
-use crate::store::thrift_port::StoreHandler;
 use crate::sys::{Instant, random_bits};
 
 /// The memory for the requests at the Sentinel port, and again for its subscriptions. Anonymous clients must not be
@@ -43,7 +45,7 @@ pub(crate) struct Settings {
 }
 
 pub(crate) struct Service {
-    pub store: StoreHandler,
+    pub store: Engine,
     pub settings: Arc<Settings>,
     pub kind: Port,
     /// Tells this process from all others.
@@ -66,13 +68,16 @@ pub(crate) struct Service {
     pub slow_log: SlowLog,
     pub clients: Clients,
     pub waiters: Waiters,
+    pub blocked: BlockedClients,
+    /// Empty unless this node leads the log.
+    pub directory: Directory,
     pub sentinel: Option<Arc<Sentinel>>,
 }
 
 impl Service {
     /// Creates the service of the Redis port, and makes it answer the messages on the store's bus.
     pub fn new(
-        store: StoreHandler,
+        store: Engine,
         settings: Settings,
         bound: SocketAddr,
         server: ServerHandle,
@@ -99,8 +104,10 @@ impl Service {
             run_id,
             sentinel,
         );
-        let listener = Arc::downgrade(&service);
-        service.store.bus.receiver.listen(listener);
+        if let Engine::PerKey(store) = &service.store {
+            let listener = Arc::downgrade(&service);
+            store.bus.receiver.listen(listener);
+        }
         service
     }
 
@@ -121,7 +128,7 @@ impl Service {
         kind: Port,
         port: u16,
         server: ServerHandle,
-        store: StoreHandler,
+        store: Engine,
         settings: Arc<Settings>,
         run_id: String,
         sentinel: Option<Arc<Sentinel>>,
@@ -157,6 +164,8 @@ impl Service {
             slow_log: SlowLog::default(),
             clients: Clients::default(),
             waiters: Waiters::default(),
+            blocked: BlockedClients::default(),
+            directory: Directory::default(),
             cursors: Cursors::default(),
         })
     }
@@ -194,17 +203,21 @@ impl Service {
     }
 
     /// Sends a message to the ports of all members, or only to this port if the node stays out of contact. Blocks.
+    ///
+    /// With a log, the leader runs all commands that call this or [`find`](Service::find), so no other port is asked.
     pub fn tell_all(&self, topic: BusTopic, body: &[u8]) {
         let messages = [broadcast::message(topic, b"", body)];
-        if self.store.bus.send(&messages).is_err() {
+        if self.store.log().is_some() || self.store.per_key().bus.send(&messages).is_err() {
             self.answer(&messages[0], Delivery::First);
         }
     }
 
     /// Returns the data that any member has for `name`. Blocks.
     pub fn find(&self, topic: BusTopic, name: &[u8]) -> Option<Vec<u8>> {
-        let answers = self
-            .store
+        let Engine::PerKey(store) = &self.store else {
+            return None;
+        };
+        let answers = store
             .bus
             .send(&[broadcast::message(topic, name, b"")])
             .ok()?;
@@ -221,16 +234,18 @@ impl Service {
 
     /// Takes samples, and looks after the subscribers and the waiters. Call it several times a second.
     pub fn review(&self) {
-        self.store.tick();
         self.statistics.sample(&self.server, self.store.memory().0);
-        self.store.bus.receiver.review();
-        self.board.expire(&self.store.bus);
-        self.waiters.review(&self.store);
+        if let Engine::PerKey(store) = &self.store {
+            store.tick();
+            store.bus.receiver.review();
+            self.board.expire(&store.bus);
+            self.waiters.review(store);
+        }
     }
 }
 
 /// Returns the address at which clients probably reach a port that is bound to `bound`.
-fn default_address(store: &StoreHandler, bound: SocketAddr) -> Location {
+fn default_address(store: &Engine, bound: SocketAddr) -> Location {
     match store.local_node().location().address().parse() {
         Ok(host) if bound.ip().is_unspecified() => SocketAddr::new(host, bound.port()).into(),
         _ => bound.into(),
@@ -253,7 +268,7 @@ impl Listener for Service {
             BusTopic::PUBLISH | BusTopic::COUNT_RECEIVERS => count(self.hub.count_receivers(name)),
             BusTopic::COUNT_SUBSCRIBERS => count(self.hub.count_subscribers(name)),
             BusTopic::LIST_SUBSCRIPTIONS => {
-                let (count, names) = self.hub.list(name, self.store.bus.max_body());
+                let (count, names) = self.hub.list(name, self.store.max_payload());
                 Some(BusAnswer::new(count as i64, names))
             }
             BusTopic::LOAD_SCRIPT if is_new => {
@@ -265,10 +280,13 @@ impl Listener for Service {
                 self.cursors
                     .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
             ),
-            BusTopic::FIND_SENTINEL => {
-                data(self.sentinel.as_ref()?.answer(&self.store, name)?.into())
-            }
-            BusTopic::IDLE_TIME => count(self.store.idle_time(name)?.as_secs() as usize),
+            BusTopic::FIND_SENTINEL => data(
+                self.sentinel
+                    .as_ref()?
+                    .answer(self.store.per_key(), name)?
+                    .into(),
+            ),
+            BusTopic::IDLE_TIME => count(self.store.per_key().idle_time(name)?.as_secs() as usize),
             BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),
             BusTopic::ANNOUNCE | BusTopic::CHECK_ANNOUNCEMENT => {

@@ -59,7 +59,7 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    fn is_slow(&self, duration: Duration) -> bool {
+    pub fn is_slow(&self, duration: Duration) -> bool {
         u128::try_from(self.threshold_micros.load(Relaxed))
             .is_ok_and(|micros| duration.as_micros() >= micros)
     }

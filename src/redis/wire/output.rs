@@ -70,7 +70,7 @@ impl Output {
         );
     }
 
-    /// Counts a command that has been answered by pushes.
+    /// Counts a command that has been answered by pushes, or by a reply that was encoded already.
     pub fn count(&mut self, name: &'static str) {
         self.tally(name);
     }

@@ -8,6 +8,8 @@ use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use crate::base::budget::Shortage;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::redis_errors::Refusal;
@@ -35,7 +37,7 @@ pub(crate) const TOO_MUCH_DATA: Reply = Reply::refusal(
 );
 
 /// The version of the protocol, which a client chooses with `HELLO`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) enum Resp {
     #[default]
     Two = 2,
@@ -81,6 +83,12 @@ pub(crate) trait Sink {
     /// Receives a part of a stored value, which it need not copy.
     fn put_stored(&mut self, value: &Value, range: Range<usize>) {
         self.put(&value[range]);
+    }
+}
+
+impl Sink for Vec<u8> {
+    fn put(&mut self, bytes: &[u8]) {
+        self.extend_from_slice(bytes);
     }
 }
 
@@ -140,6 +148,10 @@ impl Reply {
 
     pub fn is_error(&self) -> bool {
         matches!(self, Reply::Error(..))
+    }
+
+    pub fn is_nil(&self) -> bool {
+        matches!(self, Reply::Nil | Reply::NilArray)
     }
 
     /// Returns true for the error of a command that has had no effect, because the cluster is unavailable.
@@ -285,6 +297,28 @@ pub(crate) fn put_items(marker: u8, items: &[Reply], resp: Resp, sink: &mut impl
     }
 }
 
+/// Begins an array, whose items the caller must add.
+pub(crate) fn put_array_start(items: usize, sink: &mut impl Sink) {
+    put_number(b'*', items as i64, sink);
+}
+
+/// Yields the strings and the doubles in an encoded reply, however they are nested.
+pub(crate) fn strings_in(mut reply: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        loop {
+            let line = reply.split_off(..memchr::memchr(b'\n', reply)? + 1)?;
+            match line.trim_ascii_end() {
+                [b',', double @ ..] => return Some(double),
+                [b'$', length @ ..] => {
+                    let length: usize = str::from_utf8(length).ok()?.parse().ok()?;
+                    return Some(&reply.split_off(..length + 2)?[..length]);
+                }
+                _ => (),
+            }
+        }
+    })
+}
+
 fn put_blob(marker: u8, bytes: &[u8], sink: &mut impl Sink) {
     put_number(marker, bytes.len() as i64, sink);
     sink.put(bytes);
@@ -312,12 +346,6 @@ pub(crate) fn flag(is_true: bool) -> Reply {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    impl Sink for Vec<u8> {
-        fn put(&mut self, bytes: &[u8]) {
-            self.extend_from_slice(bytes);
-        }
-    }
 
     fn encoded(reply: &Reply) -> String {
         let mut bytes = Vec::new();

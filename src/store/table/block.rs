@@ -127,7 +127,7 @@ impl Block {
     }
 
     #[inline]
-    fn encoded<'a>(&self, arena: &'a Arena) -> &'a [[u8; ITEM_LEN]] {
+    pub fn encoded<'a>(&self, arena: &'a Arena) -> &'a [[u8; ITEM_LEN]] {
         &arena.get(self.address).as_chunks().0[..self.len()]
     }
 

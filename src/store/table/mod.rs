@@ -22,6 +22,7 @@ mod key_index;
 mod large_rows;
 mod pages;
 mod point_index;
+mod prefetch;
 mod recency;
 mod row;
 mod rows;
@@ -151,15 +152,26 @@ impl Table {
         key: Key<'_>,
         copy: impl FnOnce(&Row<'_>) -> Entry,
     ) -> Option<Held> {
+        self.inspect(key, |row| {
+            row.map(|row| Held {
+                entry: copy(row),
+                is_committed: row.is_committed(),
+            })
+        })
+    }
+
+    /// Lends the row of `key` to `inspect`. It runs under a lock, and must be quick.
+    pub(crate) fn inspect<T>(
+        &self,
+        key: Key<'_>,
+        inspect: impl FnOnce(Option<&Row<'_>>) -> T,
+    ) -> T {
         let mut stripe = self.stripe(stripe_of(key));
         let row = match self.stamp_for_read() {
             Some(stamp) => stripe.find_and_restamp(key, stamp),
             None => stripe.find(key),
         };
-        row.map(|row| Held {
-            entry: copy(&row),
-            is_committed: row.is_committed(),
-        })
+        inspect(row.as_ref())
     }
 
     fn stamp_for_read(&self) -> Option<Stamp> {

@@ -39,6 +39,20 @@ impl PointIndex {
         }
     }
 
+    /// Returns the bytes of the block in which a point belongs.
+    #[inline]
+    pub fn bytes_at(&self, point: u32) -> &[u8] {
+        let block = self.lasts.partition_point(|last| last.rank < point);
+        let block = self.blocks.get(block);
+        block.map_or(&[], |it| it.encoded(&self.arena).as_flattened())
+    }
+
+    /// Returns the first slot at a point.
+    #[inline]
+    pub fn first_at(&self, point: u32) -> Option<Slot> {
+        self.search_by(point, |_| false).1
+    }
+
     /// Skips the items with smaller points, and the items at `point` that satisfy `is_before`. Returns the position of
     /// the next item, and its slot if it is at `point`.
     fn search_by(&self, point: u32, is_before: impl Fn(Slot) -> bool) -> (Position, Option<Slot>) {

@@ -136,18 +136,33 @@ impl<'a> Row<'a> {
 
     /// Creates the committed row for an entry. `shared` is the result of [`Row::share`].
     pub(super) fn new(key: Key<'a>, entry: &'a Entry, shared: Option<&'a Value>) -> Row<'a> {
+        let value = entry.value.as_deref().unwrap_or_default();
+        Row {
+            is_tombstone: entry.is_tombstone(),
+            shared,
+            ..Row::of_value(key, entry.version, value, entry.expires_at())
+        }
+    }
+
+    /// Creates the committed row for a value that is not large.
+    pub(super) fn of_value(
+        key: Key<'a>,
+        version: i64,
+        value: &'a [u8],
+        expires_at: Option<i64>,
+    ) -> Row<'a> {
         Row {
             point: key.point,
-            version: entry.version,
-            is_tombstone: entry.is_tombstone(),
+            version,
+            is_tombstone: false,
             is_pending: false,
             was_read: false,
             stamp: 0,
             key: key.bytes,
-            value: entry.value.as_deref().unwrap_or_default(),
-            expires_at: entry.expires_at(),
+            value,
+            expires_at,
             content: None,
-            shared,
+            shared: None,
         }
     }
 

@@ -51,6 +51,11 @@ impl Rows {
         self.get(slot).key().bytes
     }
 
+    #[inline]
+    pub fn encoded(&self, slot: Slot) -> &[u8] {
+        self.slots.get(slot)
+    }
+
     /// Returns the encoded row in a slot, for changes that keep its size.
     pub fn encoded_mut(&mut self, slot: Slot) -> &mut [u8] {
         self.slots.get_mut(slot)

@@ -54,6 +54,25 @@ impl Stripe {
         Some(self.rows.get(self.slot_of(key).ok()?))
     }
 
+    /// Returns the part of the index that a search for this point reads.
+    #[inline]
+    pub fn index_bytes_at(&self, point: u32) -> &[u8] {
+        self.by_point.bytes_at(point)
+    }
+
+    /// Returns the slot of the first key at a point, without reading its row. The next lookup need not search for it.
+    #[inline]
+    pub fn slot_at(&self, point: u32) -> Option<Slot> {
+        let slot = self.by_point.first_at(point)?;
+        self.recent[point as usize % RECENT].set((point, slot));
+        Some(slot)
+    }
+
+    #[inline]
+    pub fn row_bytes(&self, slot: Slot) -> &[u8] {
+        self.rows.encoded(slot)
+    }
+
     /// Returns the rows from `first` on, ordered by point.
     pub fn by_point_from(&self, first: Key<'_>) -> impl Iterator<Item = Row<'_>> {
         let slots = self.by_point.iter_from(self.search(first).0);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::Table;
 use super::recency::time_between;
+use super::{Row, STRIPES, Table};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::versions::written_at;
 use crate::sys::Instant;
@@ -20,13 +20,44 @@ pub(crate) struct Deletion {
 impl Table {
     /// Drops the entry of `key` if it has this version, even if it is pending. Returns true if it did.
     pub(crate) fn remove(&self, key: Key<'_>, version: i64) -> bool {
+        self.remove_if(key, |row| row.version == version)
+    }
+
+    fn remove_if(&self, key: Key<'_>, is_unwanted: impl FnOnce(&Row<'_>) -> bool) -> bool {
         let mut rows = self.stripe(super::stripe_of(key));
-        let Some(row) = rows.find(key).filter(|row| row.version == version) else {
+        let Some(row) = rows.find(key).filter(is_unwanted) else {
             return false;
         };
         self.count_change(None, Some(&row));
         rows.remove(key);
         true
+    }
+
+    /// Drops the entry of `key` if it is older than `version`. Returns true if it did.
+    pub(crate) fn remove_older(&self, key: Key<'_>, version: i64) -> bool {
+        self.remove_if(key, |row| row.version < version)
+    }
+
+    /// Drops all rows that `is_unwanted` selects. It runs under a lock, and must be quick.
+    pub(crate) fn remove_all(&self, is_unwanted: impl Fn(&Row<'_>) -> bool) {
+        for stripe in 0..STRIPES {
+            // Another thread may tidy the stripe, which moves its rows, so the lock is held for all of them.
+            let mut rows = self.stripe(stripe);
+            for slot in 0..rows.end() {
+                if let Some(row) = rows.row_in(slot).filter(&is_unwanted) {
+                    self.count_change(None, Some(&row));
+                    let (point, bytes) = (row.point, &KeyBytes::from(row.key().bytes));
+                    rows.remove(Key { point, bytes });
+                }
+            }
+            drop(rows);
+            self.tidy(stripe);
+        }
+    }
+
+    /// Gives back the memory of the rows that have been removed.
+    pub(crate) fn tidy_all(&self) {
+        (0..STRIPES).for_each(|stripe| self.tidy(stripe));
     }
 
     /// Drops the rows of one stripe that `keep` rejects, for a sweep that `began` at the given time. Returns the

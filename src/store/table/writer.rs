@@ -3,7 +3,7 @@
 use super::recency::Stamp;
 use super::{Applied, Row, Table, stripe_of};
 use crate::protocol::placement::Key;
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 
 pub(crate) struct TableWriter<'a> {
     table: &'a Table,
@@ -24,6 +24,16 @@ impl TableWriter<'_> {
             self.table.mark_committed(key, entry.version);
         }
         applied == Applied::Kept
+    }
+
+    /// Works like [`apply`](TableWriter::apply) for a value that is not large, and copies it only into its row.
+    pub fn put(&self, key: Key<'_>, version: i64, value: &[u8], expires_at: Option<i64>) {
+        if key.bytes.len() + value.len() < Value::MIN_MAPPED {
+            self.apply_row(&mut Row::of_value(key, version, value, expires_at));
+        } else {
+            let value = Some(Value::of(key.bytes, value).until(expires_at));
+            self.apply(key, &Entry { version, value });
+        }
     }
 
     /// Stores a replicated write as pending, unless the table has the same or a higher version. Also returns the key's

@@ -32,9 +32,9 @@ use std::time::Duration;
 
 use self::batch::{LockedKey, WriteBatch};
 use super::turns::{Turns, ends_turn};
-use crate::base::refusal::RefusalKind;
 use crate::protocol::placement::{Key, ProcessId};
 use crate::protocol::request::{Condition, Executed, WriteReply, WriteRequest};
+use crate::protocol::updates::refusal_of_increment;
 use crate::protocol::versions::Entry;
 use crate::store::cluster::view::View;
 use crate::store::dedup::deduplicator::Deduplicator;
@@ -362,12 +362,5 @@ fn reply_to_increment(amount: i64, executed: Executed) -> WriteReply {
             Err(unknown) => WriteReply::Refused(unknown),
         };
     }
-    WriteReply::Refused(match executed.number {
-        Some(number) => RefusalKind::Overflow.because(format!(
-            "cannot add {amount} to {number}: the result would not fit into a signed 64-bit number"
-        )),
-        None => RefusalKind::NotANumber.because(
-            "cannot increment the key: its value is not a signed 64-bit decimal number, such as 42 or -7",
-        ),
-    })
+    WriteReply::Refused(refusal_of_increment(executed.number, amount))
 }

@@ -7,7 +7,8 @@ use super::{Operation, Parsed};
 use crate::base::budget::Reservation;
 use crate::protocol::collections::{Item, Kind, MAX_ITEM_OVERHEAD};
 use crate::protocol::databases::Database;
-use crate::protocol::placement::KeyBytes;
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::scan::pages::Priority;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::meter::Meter;
 use crate::redis::state::service::Service;
@@ -46,9 +47,47 @@ pub(crate) struct Change {
     pub type_name: Option<&'static str>,
 }
 
+/// Stored keys.
+pub(crate) type KeyList = Vec<Vec<u8>>;
+
+/// Keys in the order of the ring, and the first key that the page does not cover.
+pub(crate) struct RingPage {
+    pub keys: KeyList,
+    pub next: Option<Vec<u8>>,
+}
+
+/// All keys of the store, without the [changes](Keys::changes) that are not written yet. Its methods may block.
+pub(crate) trait Catalog {
+    /// Passes the keys with a prefix to `visit`, a part at a time.
+    fn walk(
+        &self,
+        prefix: &[u8],
+        priority: Priority,
+        visit: &mut dyn FnMut(KeyList) -> Result<(), Reply>,
+    ) -> Result<(), Reply>;
+
+    /// Returns the keys with a prefix, unless there may be more than `limit`.
+    fn list_if_few(&self, prefix: &[u8], limit: usize) -> Result<Option<KeyList>, Reply>;
+
+    /// Returns up to `limit` keys with a prefix, from `first` on.
+    fn list_from(&self, first: Key<'_>, prefix: &[u8], limit: usize) -> Result<RingPage, Reply>;
+
+    /// Returns the keys that have this type. `memory` pays for their values, because only those tell.
+    fn of_type(&self, keys: KeyList, wanted: &str, memory: Reservation) -> Result<KeyList, Reply>;
+
+    fn count(&self, database: Database) -> Result<i64, Reply>;
+
+    /// Returns the seconds since a key was last used, or nil if it has no value.
+    fn idle_time(&self, key: &[u8]) -> Outcome;
+
+    /// Empties one database, or all.
+    fn flush(&self, database: Option<Database>, transaction: Option<&mut dyn Keys>) -> Outcome;
+}
+
 /// What a command on all keys works with.
 pub(crate) struct Survey<'a> {
     pub service: &'a Service,
+    pub catalog: &'a dyn Catalog,
     pub database: Database,
     /// The account that pays for the command's memory.
     pub memory: Reservation,

@@ -29,6 +29,7 @@ pub(crate) struct Wait {
     pub timeout: Option<Duration>,
     /// None if the command keeps what it takes in the store, or if its client does not need that (`NOACK`).
     pub undo: Option<Undo>,
+    has_looked: AtomicBool,
     caller: OnceLock<Caller>,
 }
 
@@ -38,7 +39,6 @@ struct Caller {
     waiter: Arc<Waiter>,
     /// What the last attempt has found at each key. One that replies with nil has looked at all of them.
     findings: Mutex<Vec<Finding>>,
-    has_looked: AtomicBool,
 }
 
 impl Wait {
@@ -53,15 +53,19 @@ impl Wait {
             demand,
             timeout,
             undo,
+            has_looked: AtomicBool::new(false),
             caller: OnceLock::new(),
         })
     }
 
     /// Returns true if an earlier attempt has found nothing.
     pub fn is_repeated(&self) -> bool {
-        self.caller
-            .get()
-            .is_some_and(|caller| caller.has_looked.load(Relaxed))
+        self.has_looked.load(Relaxed)
+    }
+
+    /// Records that an attempt has found nothing, so that the next ones are repetitions.
+    pub fn repeat(&self) {
+        self.has_looked.store(true, Relaxed);
     }
 
     /// Records that the `nth` key has nothing to take.
@@ -92,8 +96,9 @@ impl Wait {
 
     /// Wakes all other waiters of the `nth` key, because the entries that this reader has found are there for all.
     pub fn wake_others(&self, nth: usize) {
-        let caller = self.caller();
-        caller.service.waiters.wake_others(&caller.waiter, nth);
+        if let Some(caller) = self.caller.get() {
+            caller.service.waiters.wake_others(&caller.waiter, nth);
+        }
     }
 
     /// Makes the command wait on behalf of this client, until [`end`](Wait::end) is called.
@@ -104,7 +109,6 @@ impl Wait {
             connection: client.entry.clone(),
             waiter: waiters.create(client.id, &self.keys, &self.demand, client.waker()),
             findings: Mutex::new(vec![Finding::Claimed; self.keys.len()]),
-            has_looked: AtomicBool::new(false),
         });
         caller.waiter.clone()
     }
@@ -125,13 +129,12 @@ impl Wait {
             service,
             waiter,
             findings,
-            has_looked,
             ..
         } = self.caller();
-        has_looked.store(true, Relaxed);
+        self.repeat();
         service
             .waiters
-            .sleep(&service.store, waiter, &findings.lock());
+            .sleep(service.store.per_key(), waiter, &findings.lock());
     }
 
     pub fn end(&self) {

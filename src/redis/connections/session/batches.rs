@@ -37,8 +37,9 @@ impl Session {
             Purpose::Exec(_, count) => *count,
             Purpose::Attempt | Purpose::PutBack(..) => 1,
         };
+        let updater = self.updater.as_ref().expect("a batch has an updater");
         self.began.get_or_insert_with(Instant::now);
-        let mut need = batch.advance(&self.updater, effort, count);
+        let mut need = batch.advance(updater, effort, count);
         while matches!(need, Some(Need::Memory)) {
             match batch.poll_memory() {
                 Poll::Ready(Ok(())) => (),
@@ -46,7 +47,7 @@ impl Session {
                 Poll::Ready(Err(shortage)) if self.output.is_empty() => batch.refuse(shortage),
                 _ => break,
             }
-            need = batch.advance(&self.updater, effort, count);
+            need = batch.advance(updater, effort, count);
         }
         if need.is_none() {
             if effort == Effort::Brief

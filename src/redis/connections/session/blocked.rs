@@ -21,9 +21,9 @@ use crate::redis::wire::reply::Reply;
 use crate::sys::Instant;
 
 /// The most keys on which one command may wait.
-const MAX_KEYS: usize = 4096;
+pub(super) const MAX_KEYS: usize = 4096;
 
-const TOO_MANY_KEYS: Reply = Reply::refusal(
+pub(super) const TOO_MANY_KEYS: Reply = Reply::refusal(
     Refusal::OverLimit,
     "ERR a command can wait for at most 4096 keys",
 );
@@ -69,6 +69,9 @@ impl Session {
 
     /// Returns the time at which a blocked connection needs a slice even if nothing wakes it.
     pub fn wakes_at(&self) -> Option<Instant> {
+        if let Some(forwarder) = &self.forwarder {
+            return forwarder.blocked.as_ref()?.deadline;
+        }
         let blocked = self.blocked.as_ref()?;
         let retry_at = blocked.failure.as_ref().map(|(_, at)| *at);
         blocked.deadline.into_iter().chain(retry_at).min()
@@ -80,12 +83,8 @@ impl Session {
         command: &'static Command,
         arguments: &[&[u8]],
     ) -> Option<Handled> {
-        let (now, mut planned) = (self.store().date(), None);
-        let keep = |key, operation| planned = Some((key, operation));
-        command
-            .plan(arguments, self.client.database, now, keep)
-            .ok()?;
-        let (key, Operation::Across(procedure)) = planned? else {
+        let planned = command.plan_one(arguments, self.client.database, self.store().date());
+        let (key, Operation::Across(procedure)) = planned.ok()? else {
             return None;
         };
         let wait = procedure.wait.clone()?;
@@ -152,7 +151,7 @@ impl Session {
     pub(super) fn end_attempt(&mut self, reply: Reply) {
         let (blocked, service) = (self.blocked.as_mut(), &self.client.service);
         let blocked = blocked.expect("an attempt belongs to a blocked command");
-        if matches!(reply, Reply::Nil | Reply::NilArray) {
+        if reply.is_nil() {
             blocked.failure = None;
             blocked.wait.sleep();
         } else if !reply.is_unavailable() {

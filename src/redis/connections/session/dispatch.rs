@@ -16,6 +16,7 @@ use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::Task;
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::pubsub::inbox::Loss;
+use crate::redis::run::steps::{Step, Words};
 use crate::redis::sentinel::Port;
 use crate::redis::wire::arguments::is;
 use crate::redis::wire::excerpt;
@@ -67,7 +68,7 @@ impl Session {
             && !self.subscribes_to_sentinel(command, arguments)
         {
             // The request is handled again after the pipeline, and its denial must be counted only once.
-            if !self.pipeline.is_empty() {
+            if !self.is_caught_up() {
                 return Handled::AfterPipeline;
             }
             if command.is(Verb::Watch) {
@@ -102,7 +103,7 @@ impl Session {
         }
         let (client, shown) = (&self.client, command.redact(words));
         // A command that has yet to run is timed with its pipeline or its transaction.
-        if self.pipeline.is_empty() && !self.is_busy() && !self.transaction.has_begun() {
+        if self.is_caught_up() && !self.is_busy() && !self.transaction.has_begun() {
             client
                 .service
                 .slow_log
@@ -137,14 +138,20 @@ impl Session {
                 | Handler::Script(_)
                 | Handler::Publish(_)
         );
-        if is_pipelined && !self.transaction.has_begun() {
+        let (has_log, has_begun) = (self.forwarder.is_some(), self.transaction.has_begun());
+        if has_log && !has_begun && command.runs_at_leader() {
+            return self.forward(command, words, effort);
+        }
+        if is_pipelined && !has_begun {
             return self.add(command, words, effort);
         }
-        if !self.pipeline.is_empty() {
+        if !self.is_caught_up() && !(has_log && self.is_part_of_transaction(command)) {
             return Handled::AfterPipeline;
         }
         if self.vouches_for_messages(command) {
-            if effort == Effort::Brief {
+            if has_log {
+                // A member gets every frame, so it misses no message.
+            } else if effort == Effort::Brief {
                 if !self.store().bus.receiver.review() {
                     return Handled::NeedsWorker;
                 }
@@ -173,6 +180,14 @@ impl Session {
             self.answer(command.name, &reply);
         }
         Handled::Taken
+    }
+
+    /// Returns true for the commands that only build or end a transaction. They depend on no earlier reply.
+    fn is_part_of_transaction(&self, command: &Command) -> bool {
+        match command.handler {
+            Handler::Control(verb) => verb != Verb::Quit && verb != Verb::Reset,
+            _ => self.transaction.has_begun() && command.runs_at_leader(),
+        }
     }
 
     /// Returns true if the reply tells the client that it is getting all messages. A subscriber's `PING` does.
@@ -268,11 +283,14 @@ impl Session {
         {
             return None;
         }
-        let (now, mut planned) = (store.date(), None);
-        let keep = |key, operation| planned = Some((key, operation));
-        command.plan(arguments, database, now, keep).ok()?;
-        let (key, operation) = planned?;
-        let (reply, is_hit) = operation.query_in_place(store, &key)?;
+        let (key, query @ Operation::Query(..)) =
+            command.plan_one(arguments, database, store.date()).ok()?
+        else {
+            return None;
+        };
+        let (reply, is_hit) = store.inspect_at_hand(&key, |value| {
+            Some((query.query_stored(value)?, value.is_some()))
+        })??;
         Some((reply, counted(is_hit)))
     }
 
@@ -302,12 +320,16 @@ impl Session {
                 }
                 self.transaction = Transaction::default();
                 self.client.reset();
+                if let Some(forwarder) = &mut self.forwarder {
+                    forwarder.forget(self.client.resp);
+                }
                 Ok(Reply::status("RESET"))
             }
             Handler::Control(Verb::Exec | Verb::Discard) if !has_begun => {
                 let name = command.name.to_ascii_uppercase();
                 Err(Reply::failure(format!("{name} without MULTI")))
             }
+            Handler::Control(Verb::Exec) if self.forwarder.is_some() => return self.forward_exec(),
             Handler::Control(Verb::Exec) => {
                 let (exec, task) =
                     mem::take(&mut self.transaction).begin_exec(&self.client, effort)?;
@@ -329,6 +351,9 @@ impl Session {
             Handler::Control(Verb::Multi) => {
                 self.transaction.begin(self.client.database);
                 Ok(OK)
+            }
+            Handler::Control(Verb::Watch) if self.forwarder.is_some() => {
+                return self.forward_watch(arguments);
             }
             Handler::Control(Verb::Watch) => {
                 let keys =
@@ -354,6 +379,7 @@ impl Session {
                     (command.name, kind),
                     arguments,
                 )?;
+                self.tell_leader(&Step::Subscribe(kind, Words::of(arguments)));
                 return Ok(None);
             }
             Handler::Unsubscribe(kind) => {
@@ -363,6 +389,7 @@ impl Session {
                     (command.name, kind),
                     arguments,
                 );
+                self.tell_leader(&Step::Unsubscribe(kind, Words::of(arguments)));
                 return Ok(None);
             }
             _ => {

@@ -1,12 +1,13 @@
 //! Takes requests from the input, as far as the connection's memory and its slice allow.
 
+use std::mem;
 use std::task::Poll;
 
 use super::{Session, UNKNOWN};
 use crate::base::budget::{Shortage, UNIT, Use};
 use crate::redis::commands::definition::{Command, Verb};
 use crate::redis::commands::table;
-use crate::redis::execution::need::{Answer, Need, SLICE_BYTES, StoreCall};
+use crate::redis::execution::need::{Answer, LogCall, Need, SLICE_BYTES, StoreCall};
 use crate::redis::execution::pipeline::{Handled, MAX_PIPELINE};
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::BUFFER;
@@ -29,20 +30,40 @@ fn next_command(input: &Input) -> Option<&'static Command> {
 impl Session {
     /// Handles requests from `input`, until one batch has replies. Returns what is needed to get there, if anything.
     pub fn advance(&mut self, input: &mut Input, effort: Effort) -> Option<Need> {
-        if !self.is_busy() {
+        if self.forwarder.is_some() {
+            self.review_blocked();
+        } else if !self.is_busy() {
             self.review_wait();
         }
         let before = self.pipeline.len();
         let mut need = self.take_requests(input, effort);
         // A request that has been left in the input must wait for the pipeline.
         let may_grow = self.pipeline.len() > before || input.is_exhausted();
-        if need.is_none() && !(may_grow && self.pipeline.gather()) {
+        if need.is_none() && self.forwarder.is_some() {
+            need = self.run_forwarded(input, effort);
+        } else if need.is_none() && !(may_grow && self.pipeline.gather()) {
             need = self.run_commands(input, effort);
         }
         self.is_suspended = matches!(need, Some(Need::Memory | Need::Login));
         self.client.traffic.bytes_waiting = input.len();
         self.report();
         need
+    }
+
+    /// Takes the answer to the last need.
+    pub fn accept(&mut self, answer: Answer, effort: Effort) {
+        if let Answer::Log(result) = answer {
+            return self.accept_from_log(result);
+        }
+        if let Answer::Published(answers) = answer {
+            let (pipeline, time) = (mem::take(&mut self.pipeline), self.take_time());
+            return pipeline.answer_publications(answers, &self.client, &mut self.output, time);
+        }
+        let (batch, _) = self
+            .running
+            .as_deref_mut()
+            .expect("only a batch calls the store");
+        batch.accept(&self.client.service, answer, effort);
     }
 
     /// Meets `need` on this thread, and then all further needs up to the end of the batch or a wait for memory.
@@ -56,7 +77,12 @@ impl Session {
                 }
                 Need::Store(call) => self.accept(call.wait(self.store()), effort),
                 Need::Update(job) => {
-                    self.accept(Answer::Updated(self.updater.run_job(job)), effort)
+                    let updater = self.updater.as_ref().expect("a job has an updater");
+                    self.accept(Answer::Updated(updater.run_job(job)), effort)
+                }
+                Need::Log(call) => {
+                    let forwarder = self.forwarder.as_ref().expect("this node runs the log");
+                    self.accept_from_log(call.wait(&forwarder.log))
                 }
                 Need::Worker => (),
                 Need::Memory | Need::Login => return,
@@ -82,7 +108,7 @@ impl Session {
             let length = match input.peek(self.max_request())? {
                 Ok(length) => length,
                 Err(error) => {
-                    if self.pipeline.is_empty() {
+                    if self.is_caught_up() {
                         self.end_with(error);
                     }
                     break;
@@ -92,7 +118,7 @@ impl Session {
             let mut kept = length + input.word_count() * WORD;
             match self.reserve(kept + length, input) {
                 Poll::Ready(Ok(())) => (),
-                _ if !self.pipeline.is_empty() => break,
+                _ if !self.is_caught_up() => break,
                 Poll::Ready(Err(shortage)) if self.output.is_empty() => {
                     self.refuse_for(shortage, input);
                     input.consume(length);
@@ -115,6 +141,7 @@ impl Session {
                 Handled::AfterPipeline => break,
                 Handled::NeedsWorker => return Some(Need::Worker),
                 Handled::AfterLogin => return Some(Need::Login),
+                Handled::AfterFrame(index) => return Some(Need::Log(LogCall::Await(index))),
             }
             // The requests that have arrived together are probably alike.
             self.pipeline.reserve(input.len() / length.max(1));

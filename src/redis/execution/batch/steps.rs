@@ -33,7 +33,7 @@ impl Batch {
         }
         let (key, tasks) = (&self.waiting()[0].0, self.waiting().iter());
         let tasks = tasks.take(self.stage.max_direct).map(|(_, task)| task);
-        let (write, direct) = Direct::plan(&updater.service.store, key, tasks)?;
+        let (write, direct) = Direct::plan(updater.service.store.per_key(), key, tasks)?;
         // In a round, a large value would take more memory, and deleting an absent key would leave no tombstone.
         if direct.bytes <= MAX_JOINING && !write.is_deletion() && updater.is_in_transaction(key) {
             return None;
@@ -91,7 +91,7 @@ impl Batch {
                 paid = bytes;
                 Ok(())
             };
-            let result = operation.apply(&service.store, &mut state, |bytes| {
+            let result = operation.apply(&mut state, |bytes| {
                 if effort == Effort::Brief && self.work + bytes > BRIEF_RUN.memory {
                     self.work += bytes;
                     return Err(Interrupt::Slow);

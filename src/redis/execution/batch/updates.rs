@@ -48,14 +48,14 @@ impl Batch {
         let (task, memory) = (&self.waiting()[0], JobMemory::new(&self.memory.step));
         let mut evaluation = Evaluation::new(
             service,
-            Workspace::new(&service.store, Source::Nowhere),
+            Workspace::new(service.store.per_key(), Source::Nowhere),
             effort,
         );
         let progress = match evaluation.apply_patiently(task, &memory) {
             Ok(mut reply) => {
                 let mut outbox = Outbox::default();
                 outbox.add(&task.1, &mut reply);
-                outbox.send(&service.store.bus, None);
+                outbox.send(&service.store.per_key().bus, None);
                 Some(Progress::Answered(vec![reply]))
             }
             Err(interrupt) => interrupt.progress(),

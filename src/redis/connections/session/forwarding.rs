@@ -1,0 +1,228 @@
+//! Handles the commands of a connection on the log: reads here, and everything else at the leader.
+
+use std::mem;
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::Session;
+use super::blocked::{MAX_KEYS, TOO_MANY_KEYS};
+use crate::base::refusal::StoreError;
+use crate::redis::commands::definition::{Command, Handler};
+use crate::redis::connections::forwarder::{
+    Blocked, Expected, Forwarder, Reading, send_encoded, unblocked,
+};
+use crate::redis::execution::need::{LogCall, Need};
+use crate::redis::execution::pipeline::Handled;
+use crate::redis::run::read;
+use crate::redis::run::steps::{Call, Step, Words};
+use crate::redis::wire::input::Input;
+use crate::redis::wire::reply::{OK, Reply};
+use crate::redis::workers::Effort;
+use crate::rpc::server_state::Closing;
+use crate::rpc::stats::CloseReason;
+use crate::store::local::Obstacle;
+use crate::sys::{Instant, has_hung_up};
+
+fn of(forwarder: &mut Option<Box<Forwarder>>) -> &mut Forwarder {
+    forwarder.as_mut().expect("this node runs the log")
+}
+
+impl Session {
+    /// Handles a command that [runs at the leader](Command::runs_at_leader), outside a transaction.
+    pub(super) fn forward(
+        &mut self,
+        command: &'static Command,
+        words: &[&[u8]],
+        effort: Effort,
+    ) -> Handled {
+        let (arguments, database) = (&words[1..], self.client.database);
+        let call = || Call {
+            database,
+            words: Words::of(words),
+        };
+        if matches!(command.handler, Handler::Across(across) if across.may_block)
+            && let Ok(Some((_, wait))) =
+                command.plan_wait(arguments, database, self.client.service.store.date())
+        {
+            if wait.keys.len() > MAX_KEYS {
+                return self.refuse(command.name, &TOO_MANY_KEYS);
+            }
+            let (client, forwarder) = (&self.client, of(&mut self.forwarder));
+            client.service.blocked.add(client.id, client.waker());
+            forwarder.blocked = Some(Blocked {
+                name: command.name,
+                deadline: wait.timeout.and_then(|it| Instant::now().checked_add(it)),
+                ending: None,
+            });
+            self.add_step(&Step::Block(call()), Expected::Nothing);
+            return Handled::Taken;
+        }
+        // A read that follows a write of its own connection travels with that write.
+        if self.is_caught_up()
+            && command.only_reads_named_keys(arguments)
+            && let Some(handled) = self.read_here(command, arguments, effort)
+        {
+            return handled;
+        }
+        self.add_step(&Step::Command(call()), Expected::Command(command));
+        Handled::Taken
+    }
+
+    /// Tells the leader about a change of subscriptions, if there is a log. The confirmations stay in the output until
+    /// that has committed, so a message that is published after them counts this client.
+    pub(super) fn tell_leader(&mut self, step: &Step<'_>) {
+        if self.forwarder.is_some() {
+            self.add_step(step, Expected::Nothing);
+        }
+    }
+
+    fn add_step(&mut self, step: &Step<'_>, expected: Expected) {
+        of(&mut self.forwarder).add(self.client.resp, step, expected);
+    }
+
+    /// Handles `EXEC`. Returns its reply if it has one already.
+    pub(super) fn forward_exec(&mut self) -> Result<Option<Reply>, Reply> {
+        let is_watching = self.transaction.is_watching();
+        let queue = mem::take(&mut self.transaction).into_queue()?;
+        of(&mut self.forwarder).add_exec(self.client.resp, is_watching, queue);
+        Ok(None)
+    }
+
+    /// Handles `WATCH` in the same way.
+    pub(super) fn forward_watch(&mut self, names: &[&[u8]]) -> Result<Option<Reply>, Reply> {
+        let (transaction, max_bytes) = (&mut self.transaction, self.max_message);
+        let is_first = !transaction.is_watching();
+        let stored = transaction.begin_watch(&self.client, names, max_bytes)?;
+        if stored.is_empty() {
+            return Ok(Some(OK));
+        }
+        let keys = Words(stored.iter().map(|key| &key[..]).collect());
+        self.add_step(&Step::Watch { is_first, keys }, Expected::Watch);
+        self.transaction.remember(stored);
+        Ok(None)
+    }
+
+    /// Sends the replies that the leader has answered, or else the next request.
+    pub(super) fn run_forwarded(&mut self, input: &Input, effort: Effort) -> Option<Need> {
+        let has_room = self.has_room(input);
+        let forwarder = of(&mut self.forwarder);
+        if effort == Effort::Brief && forwarder.needs_worker() {
+            return Some(Need::Worker);
+        }
+        if forwarder.answer(&mut self.client, &mut self.output) {
+            if self.client.is_closing {
+                self.end = Some(Ok(()));
+            }
+            self.review_blocked();
+            self.settle();
+            return None;
+        }
+        // The rest of a request with large replies waits until the client has read the first ones.
+        if !has_room && forwarder.is_remainder() {
+            return None;
+        }
+        forwarder.send().map(LogCall::Submit).map(Need::Log)
+    }
+
+    /// Takes the result of a [`LogCall`].
+    pub(super) fn accept_from_log(&mut self, result: Result<Vec<u8>, StoreError>) {
+        let forwarder = of(&mut self.forwarder);
+        match (&mut forwarder.reading, result) {
+            (Some(reading), result) => reading.failure = result.err(),
+            (None, Ok(reply)) => forwarder.accept(reply),
+            (None, Err(error)) => {
+                let why = format!("the leader has not heard of its wait or subscription: {error}");
+                let losses = forwarder.fail(error, &self.client, &mut self.output);
+                if losses.has_lost_watch {
+                    self.transaction.fail_watch();
+                }
+                // Workers and subscribers reconnect by themselves, but many exit after an error reply.
+                if losses.must_close {
+                    forwarder.clear();
+                    self.end = Some(Err(Closing::new(CloseReason::TimedOut, why)));
+                }
+            }
+        }
+    }
+
+    /// Ends a blocked command if its result has come. Otherwise it may ask the leader to cancel the command.
+    pub(super) fn review_blocked(&mut self) {
+        let (client, forwarder) = (&mut self.client, of(&mut self.forwarder));
+        if !forwarder.is_empty() {
+            return;
+        }
+        let Some(blocked) = &mut forwarder.blocked else {
+            return;
+        };
+        let (news, entry) = (client.service.blocked.take(client.id), &client.entry);
+        let has_ended = entry.has_all_input.load(Relaxed) || entry.closer.is_requested();
+        if let Some(message) = news.result {
+            let result = unblocked(&message);
+            // A node that stops ends the input of all its connections, but their clients still read.
+            let may_read = client.service.server.is_stopping() && !entry.closer.is_requested();
+            if result.taken_by.is_some()
+                && !may_read
+                && (has_ended || has_hung_up(&entry.closer.tcp))
+            {
+                result.put_back(&forwarder.log);
+                forwarder.clear();
+                self.end = Some(Ok(()));
+                return;
+            }
+            send_encoded(blocked.name, &result.reply, client, &mut self.output);
+        } else if has_ended {
+            forwarder.clear();
+            self.end = Some(Ok(()));
+            return;
+        } else if let Some(reply) = &blocked.ending {
+            client.record_error(blocked.name, reply);
+            self.output.reply(blocked.name, reply, client.resp);
+        } else {
+            // The leader may be handing this waiter an item right now, so only it can end the wait.
+            let is_overdue = blocked.deadline.is_some_and(|at| Instant::now() >= at);
+            blocked.ending = news.unblock.or(is_overdue.then_some(Reply::NilArray));
+            if blocked.ending.is_some() {
+                forwarder.add(client.resp, &Step::Cancel, Expected::Nothing);
+            }
+            return client.pin_if_possible();
+        }
+        forwarder.blocked = None;
+        client.service.blocked.remove(client.id);
+        client.unpin_unless_subscribed();
+        // The wait counts neither as idle time nor as the time of a command.
+        client.traffic.last_received = Instant::now();
+    }
+
+    /// Tries to answer a read from this node's table. Returns None if it must go to the leader.
+    fn read_here(
+        &mut self,
+        command: &'static Command,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Option<Handled> {
+        let (service, forwarder) = (&self.client.service, of(&mut self.forwarder));
+        let local = &*forwarder.log.local;
+        local.check_serving().ok()?;
+        let read = match forwarder.reading.take() {
+            None => local.read(),
+            Some(Reading { arrived, failure }) => match failure {
+                None => local.read_again(arrived),
+                Some(error) => return Some(self.refuse(command.name, &error.into())),
+            },
+        };
+        let (source, database) = ((&**service, local, &read), self.client.database);
+        match read::attempt(source, (command, arguments), database, effort) {
+            Ok(Some((reply, [hits, misses]))) => {
+                service.statistics.record_reads(hits, misses);
+                self.answer(command.name, &reply);
+                Some(Handled::Taken)
+            }
+            Ok(None) => Some(Handled::NeedsWorker),
+            Err(Obstacle::Tail(index)) => {
+                let (arrived, failure) = (read.arrived, None);
+                forwarder.reading = Some(Reading { arrived, failure });
+                Some(Handled::AfterFrame(index))
+            }
+            Err(Obstacle::NeedsLeader) => None,
+        }
+    }
+}

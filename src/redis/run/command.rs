@@ -1,0 +1,129 @@
+//! Runs one command, script or transaction in a workspace.
+
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::script;
+use super::steps::{Call, Message};
+use super::workspace::Workspace;
+use crate::auth::Principal;
+use crate::base::encoding::encode;
+use crate::protocol::databases::Database;
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::definition::{Caller, Command, Context, Handler};
+use crate::redis::commands::key_state::Undo;
+use crate::redis::commands::{pubsub, table};
+use crate::redis::pubsub::names::Kind;
+use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, Resp, TOO_MUCH_DATA, count};
+use crate::sys::Instant;
+
+/// The reply to a command, and the time that it has taken if it is a script.
+pub(super) type Timed = (Reply, Duration);
+
+impl Call<'_> {
+    pub(super) fn command(&self) -> &'static Command {
+        table::resolve(&self.words.0).expect("the origin has found the command")
+    }
+
+    pub(super) fn arguments(&self) -> &[&[u8]] {
+        &self.words.0[1..]
+    }
+}
+
+/// Runs any command that a client can send to the leader.
+pub(super) fn run(workspace: &mut Workspace<'_>, call: &Call<'_>, resp: Resp) -> Timed {
+    let (command, arguments, mut time) = (call.command(), call.arguments(), Duration::ZERO);
+    let outcome = match command.handler {
+        Handler::Script(eval) => {
+            let (began, client) = (Instant::now(), (call.database, resp));
+            let outcome = script::eval(workspace, run_on_keys, (eval, arguments), client);
+            time = began.elapsed();
+            outcome
+        }
+        Handler::Server(server) => {
+            let context = Context {
+                service: workspace.service,
+                principal: &Principal::Unrestricted,
+                caller: Caller::Client,
+                micros: workspace.now * 1000,
+            };
+            (server.run)(&context, arguments)
+        }
+        _ => Ok(run_on_keys(workspace, command, call.database, arguments)),
+    };
+    let (Ok(reply) | Err(reply)) = outcome;
+    (reply, time)
+}
+
+/// Runs the commands of a transaction. If one of them is refused, none has any effect.
+pub(super) fn exec(
+    workspace: &mut Workspace<'_>,
+    calls: &[Call<'_>],
+    resp: Resp,
+) -> Result<Vec<Timed>, Reply> {
+    workspace.atomically(Undo::Rare, |workspace| {
+        let (mut replies, mut bytes) = (Vec::with_capacity(calls.len()), 0);
+        for call in calls {
+            let (reply, time) = run(workspace, call, resp);
+            bytes += reply.stored_bytes();
+            if reply.aborts_request() {
+                return Err(reply);
+            } else if bytes > MAX_WORKING_BYTES {
+                return Err(TOO_MUCH_DATA);
+            }
+            replies.push((reply, time));
+        }
+        Ok(replies)
+    })
+}
+
+/// Runs a command on keys, or a publication.
+pub(super) fn run_on_keys(
+    workspace: &mut Workspace<'_>,
+    command: &Command,
+    database: Database,
+    arguments: &[&[u8]],
+) -> Reply {
+    let (Ok(reply) | Err(reply)) = match command.handler {
+        Handler::Publish(kind) => publish(workspace, kind, arguments),
+        Handler::Keys(_) => run_on_each(workspace, command, database, arguments),
+        _ => {
+            let (now, mut reply) = (workspace.now, Reply::Nil);
+            let run = |key: KeyBytes, operation| reply = workspace.run(&key, &operation);
+            command.plan(arguments, database, now, run).map(|_| reply)
+        }
+    };
+    reply
+}
+
+/// Runs a command such as `MSET`. If it fails for one key, it has no effect on any.
+fn run_on_each(
+    workspace: &mut Workspace<'_>,
+    command: &Command,
+    database: Database,
+    arguments: &[&[u8]],
+) -> Outcome {
+    let mut operations = SmallVec::<_, 1>::new();
+    let add = |key, operation| operations.push((key, operation));
+    let count = command.plan(arguments, database, workspace.now, add)?;
+    workspace.atomically(Undo::Rare, |workspace| {
+        let mut replies = operations.iter().map(|(key, it)| workspace.run(key, it));
+        match command.combine(&mut replies, count) {
+            error if error.is_error() => Err(error),
+            reply if reply.stored_bytes() > workspace.allowance => Err(TOO_MUCH_DATA),
+            reply => Ok(reply),
+        }
+    })
+}
+
+/// Adds a message for the members that have receivers, and returns the number of those receivers.
+fn publish(workspace: &mut Workspace<'_>, kind: Kind, arguments: &[&[u8]]) -> Outcome {
+    pubsub::check_publication(workspace.service, kind, arguments)?;
+    let (name, payload) = (&kind.name(arguments[0]), arguments[1]);
+    let (members, receivers) = workspace.service.directory.audience(name);
+    for member in members {
+        workspace.send(member, encode(&Message::Published { name, payload }))?;
+    }
+    Ok(count(receivers))
+}

@@ -1,0 +1,343 @@
+//! `LogPort`: the Redis port as the log sees it. At the leader, it runs the requests of all members' clients.
+
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use super::command::{self, Timed};
+use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Unblocked};
+use super::waiters::{Waiter, Waiters};
+use super::watches::Watches;
+use super::workspace::{Source, Workspace};
+use crate::base::encoding::{append, decode, encode, take, values};
+use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::operation::Operation;
+use crate::redis::commands::operation::procedure::Keys;
+use crate::redis::commands::operation::wait::Wait;
+use crate::redis::pubsub::directory::ClientId;
+use crate::redis::state::service::Service;
+use crate::redis::state::waiters::Demand;
+use crate::redis::wire::reply::{Reply, Resp, strings_in};
+use crate::store::local::Databases;
+use crate::store::log::{Draft, Log, Port, Received};
+use crate::sys::Mutex;
+
+/// A request ends with the step whose answer brings its reply to this many bytes. A short pipeline can ask for
+/// gigabytes, and must not put them all into one frame.
+const MAX_REPLY: usize = 1 << 20;
+
+/// The most keys for which a frame makes room in advance.
+const MAX_RESERVED: usize = 4096;
+
+/// What the leader keeps for clients between their requests.
+#[derive(Default)]
+struct Observers {
+    watches: Watches,
+    waiters: Waiters,
+}
+
+impl Observers {
+    fn on_change(&mut self, key: &[u8]) {
+        if !self.watches.is_empty() {
+            self.watches.on_change(key);
+        }
+        if !self.waiters.is_empty() {
+            self.waiters.on_change(key);
+        }
+    }
+}
+
+pub(crate) struct LogPort {
+    service: Arc<Service>,
+    log: Arc<Log>,
+    /// Only the executor takes this lock.
+    observers: Mutex<Observers>,
+    /// The next frame probably opens about as many keys.
+    keys_of_last_frame: AtomicUsize,
+}
+
+impl LogPort {
+    /// Connects a service to its log, for as long as the result lives.
+    pub fn attach(service: &Arc<Service>, log: &Arc<Log>) -> Arc<dyn Port> {
+        let port: Arc<dyn Port> = Arc::new(LogPort {
+            service: service.clone(),
+            log: log.clone(),
+            observers: Mutex::default(),
+            keys_of_last_frame: AtomicUsize::new(0),
+        });
+        log.attach(Arc::downgrade(&port));
+        port
+    }
+}
+
+impl Port for LogPort {
+    fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) {
+        let source = Source::Frame(draft);
+        let mut frame = FrameRun {
+            workspace: Workspace::new(&self.service, draft.local, source, draft.time),
+            observers: &mut self.observers.lock(),
+            flushed: Databases::NONE,
+            scratch: Vec::new(),
+        };
+        frame
+            .workspace
+            .reserve(self.keys_of_last_frame.load(Relaxed).min(MAX_RESERVED));
+        // Native clients may have changed keys since the last frame.
+        frame.serve_waiters();
+        let replies = Vec::from_iter(requests.iter().map(|it| frame.answer(it)));
+        self.keys_of_last_frame
+            .store(frame.workspace.len(), Relaxed);
+        frame.workspace.into_effects().write_to(draft);
+        for (received, reply) in requests.iter().zip(replies) {
+            draft.reply(received, reply);
+        }
+    }
+
+    fn observe(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
+        let mut observers = self.observers.lock();
+        keys.for_each(|key| observers.on_change(key));
+        observers.waiters.has_ready()
+    }
+
+    fn receive(&self, message: &[u8]) {
+        match decode(message).expect("the leader has encoded this message") {
+            Message::Published { name, payload } => _ = self.service.hub.publish(name, payload),
+            Message::Unblocked(result) => {
+                if !self.service.blocked.deliver(result.sender.client, message) {
+                    result.put_back(&self.log);
+                }
+            }
+        }
+    }
+}
+
+/// The requests of one frame.
+struct FrameRun<'a> {
+    workspace: Workspace<'a>,
+    observers: &'a mut Observers,
+    /// The flushes that the observers have been told about.
+    flushed: Databases,
+    /// Holds a reply while it is encoded.
+    scratch: Vec<u8>,
+}
+
+impl FrameRun<'_> {
+    fn answer(&mut self, received: &Received) -> Vec<u8> {
+        let mut steps = &received.request.body[..];
+        let sender: Sender = take(&mut steps).expect("the origin has encoded this request");
+        let (client, mut answers) = ((received.origin, sender.client), Vec::with_capacity(128));
+        for step in values(steps) {
+            self.run_step(step, (client, sender), &mut answers);
+            self.end_request();
+            self.serve_waiters();
+            if answers.len() >= MAX_REPLY {
+                break;
+            }
+        }
+        let lookups = mem::take(&mut self.workspace.lookups);
+        append(&Answer::Lookups(lookups), &mut answers);
+        answers
+    }
+
+    fn run_step(
+        &mut self,
+        step: Step<'_>,
+        (client, sender): (ClientId, Sender),
+        answers: &mut Vec<u8>,
+    ) {
+        let directory = &self.workspace.service.directory;
+        match step {
+            Step::Command(call) => {
+                let reply = command::run(&mut self.workspace, &call, sender.resp);
+                let reply = encoded(&reply, sender.resp, &mut self.scratch);
+                return append(&Answer::Reply(reply), answers);
+            }
+            Step::Exec { is_watching, calls } => {
+                let result = if self.end_watch(client) || !is_watching {
+                    command::exec(&mut self.workspace, &calls, sender.resp)
+                } else {
+                    Err(Reply::NilArray)
+                };
+                return self.answer_exec(result, sender.resp, answers);
+            }
+            Step::Watch { is_first, keys } => {
+                if is_first {
+                    self.observers.watches.end(client);
+                }
+                // A value that has expired already must not break the watch later.
+                self.delete_expired(keys.0.iter().copied());
+                for key in keys.0 {
+                    self.observers.watches.add(client, key);
+                }
+            }
+            Step::Block(call) => self.block(&call, client, sender),
+            Step::Cancel => _ = self.observers.waiters.remove(client),
+            Step::PutBack(call, reply) => self.put_back(&call, reply),
+            Step::Subscribe(kind, texts) => directory.add(client, kind, &texts.0),
+            Step::Unsubscribe(kind, texts) => directory.remove(client, kind, &texts.0),
+            Step::Forget => {
+                self.observers.watches.end(client);
+                self.observers.waiters.remove(client);
+                directory.forget(client);
+            }
+        }
+        append(&Answer::Done, answers);
+    }
+
+    fn answer_exec(
+        &mut self,
+        result: Result<Vec<Timed>, Reply>,
+        resp: Resp,
+        answers: &mut Vec<u8>,
+    ) {
+        let replies = match result {
+            Ok(replies) => replies,
+            Err(reply) => {
+                let reply = encoded(&(reply, Duration::ZERO), resp, &mut self.scratch);
+                return append(&Answer::Reply(reply), answers);
+            }
+        };
+        self.scratch.clear();
+        let ends = Vec::from_iter(replies.iter().map(|(reply, _)| {
+            reply.encode(resp, &mut self.scratch);
+            self.scratch.len()
+        }));
+        let mut start = 0;
+        let encoded = replies
+            .iter()
+            .zip(ends)
+            .map(|(reply, end)| describe(reply, &self.scratch[mem::replace(&mut start, end)..end]));
+        append(&Answer::Executed(encoded.collect()), answers);
+    }
+
+    /// Tells the observers what the last request has changed.
+    fn end_request(&mut self) {
+        let (workspace, observers) = (&mut self.workspace, &mut *self.observers);
+        // A flush deletes keys without opening them.
+        if workspace.flushed() != self.flushed {
+            let observed = observers.watches.keys().chain(observers.waiters.keys());
+            let is_new = |key: &&KeyBytes| !self.flushed.has_key(key);
+            for key in Vec::from_iter(observed.filter(is_new).cloned()) {
+                if workspace.flushed().has_key(&key) && workspace.had_value(&key) {
+                    observers.on_change(&key);
+                }
+            }
+            self.flushed = workspace.flushed();
+        }
+        workspace.end_request(|key| observers.on_change(key));
+    }
+
+    fn delete_expired<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
+        // Opening a key is enough, and cannot fail at the leader.
+        keys.for_each(|key| _ = self.workspace.peek(key));
+        self.end_request();
+    }
+
+    /// Ends a client's watch, and returns true if it had one that is unbroken.
+    fn end_watch(&mut self, client: ClientId) -> bool {
+        let keys = self.observers.watches.keys_of(client).to_vec();
+        self.delete_expired(keys.iter().map(|key| &key[..]));
+        self.observers.watches.end(client)
+    }
+
+    fn plan_wait(&self, call: &Call<'_>) -> Result<(Operation, Arc<Wait>), Reply> {
+        let (command, now) = (call.command(), self.workspace.now);
+        let planned = command.plan_wait(call.arguments(), call.database, now)?;
+        Ok(planned.expect("the origin has found that the command may block"))
+    }
+
+    fn block(&mut self, call: &Call<'_>, client: ClientId, sender: Sender) {
+        let (operation, wait) = match self.plan_wait(call) {
+            Ok(planned) => planned,
+            Err(error) => return self.unblock(client, sender, error, None),
+        };
+        let reply = self.workspace.run(b"", &operation);
+        if !reply.is_nil() {
+            let taken_by = wait.undo.as_ref().map(|_| call.clone());
+            return self.unblock(client, sender, reply, taken_by);
+        }
+        // The first attempt may have changed a key, as `XREADGROUP` does, and that must not wake this waiter.
+        self.end_request();
+        wait.repeat();
+        self.observers.waiters.add(Waiter {
+            client,
+            sender,
+            call: encode(call),
+            operation,
+            wait,
+        });
+    }
+
+    /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.
+    fn serve_waiters(&mut self) {
+        while let Some((key, demands)) = self.observers.waiters.take_ready() {
+            for demand in &demands {
+                self.serve_queue(&key, demand);
+            }
+        }
+    }
+
+    fn serve_queue(&mut self, key: &[u8], demand: &Demand) {
+        let mut from = 0;
+        while let Some((ticket, waiter)) = self.observers.waiters.next(key, demand, from) {
+            let (client, reply) = (waiter.client, self.workspace.run(b"", &waiter.operation));
+            from = ticket + 1;
+            if !reply.is_nil() {
+                let waiter = self.observers.waiters.remove(client);
+                let waiter = waiter.expect("the waiter has just been found");
+                let call = decode(&waiter.call).expect("the leader has encoded this call");
+                let taken_by = waiter.wait.undo.as_ref().map(|_| call);
+                self.unblock(client, waiter.sender, reply, taken_by);
+            } else if *demand != Demand::Entries {
+                // Only readers of a stream can each wait for something else.
+                break;
+            }
+            self.end_request();
+        }
+        self.end_request();
+    }
+
+    fn unblock(&mut self, client: ClientId, sender: Sender, reply: Reply, call: Option<Call<'_>>) {
+        let taken_by = call.filter(|_| !reply.is_error());
+        let result = Unblocked {
+            sender,
+            reply: encoded(&(reply, Duration::ZERO), sender.resp, &mut self.scratch),
+            taken_by,
+        };
+        let message = encode(&Message::Unblocked(result));
+        self.workspace.messages.push((client.0, message));
+    }
+
+    fn put_back(&mut self, call: &Call<'_>, reply: &[u8]) {
+        let items = Reply::Array(
+            strings_in(reply)
+                .map(|it| Reply::Bytes(it.into()))
+                .collect(),
+        );
+        if let Ok((_, wait)) = self.plan_wait(call)
+            && let Some(undo) = &wait.undo
+            && let Some((key, operation)) = undo(&items)
+            && let Reply::Error(error, _) = self.workspace.run(&key, &operation)
+        {
+            log::warn!("a client left while it popped an item, which cannot be put back: {error}");
+        }
+    }
+}
+
+fn encoded<'a>(reply: &Timed, resp: Resp, scratch: &'a mut Vec<u8>) -> Encoded<'a> {
+    scratch.clear();
+    reply.0.encode(resp, scratch);
+    describe(reply, scratch)
+}
+
+fn describe<'a>((reply, time): &Timed, bytes: &'a [u8]) -> Encoded<'a> {
+    Encoded {
+        bytes,
+        refusal: match reply {
+            Reply::Error(_, refusal) => *refusal,
+            _ => None,
+        },
+        micros: time.as_micros() as u64,
+    }
+}

@@ -1,0 +1,63 @@
+//! Answers a command that only reads at its origin, without a message.
+
+use super::command::run_on_keys;
+use super::workspace::{Source, Workspace};
+use crate::protocol::databases::Database;
+use crate::protocol::header::has_header;
+use crate::protocol::placement::Key;
+use crate::redis::commands::definition::{Command, Handler};
+use crate::redis::commands::operation::Operation;
+use crate::redis::scripts::interpreters::BRIEF_RUN;
+use crate::redis::state::service::Service;
+use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
+use crate::redis::workers::Effort;
+use crate::store::local::{Local, Obstacle, Read};
+use crate::store::table::Row;
+
+/// A reply, and the numbers of keys that the read has and has not found.
+pub(crate) type Found = (Reply, [u64; 2]);
+
+/// Makes one attempt at a read. Returns None if it needs more effort.
+pub(crate) fn attempt(
+    (service, local, read): (&Service, &Local, &Read<'_>),
+    (command, arguments): (&Command, &[&[u8]]),
+    database: Database,
+    effort: Effort,
+) -> Result<Option<Found>, Obstacle> {
+    if command.name == "get"
+        && let Some(key) = database.stored(arguments[0])
+    {
+        let value = read.get(Key::new(&key))?.and_then(|entry| entry.value);
+        if !value.as_deref().is_some_and(has_header) {
+            let lookups = counted(value.is_some());
+            return Ok(Some((Reply::value(value), lookups)));
+        }
+    }
+    let now = local.date();
+    if let Handler::Key(..) = command.handler
+        && let Ok((key, query @ Operation::Query(..))) = command.plan_one(arguments, database, now)
+        && let Some(found) = read.inspect(Key::new(&key), |row| in_place(&query, row))?
+    {
+        return Ok(Some(found));
+    }
+    let mut workspace = Workspace::new(service, local, Source::Table(read), now);
+    if effort == Effort::Brief {
+        workspace.allowance = BRIEF_RUN.memory;
+    }
+    let reply = run_on_keys(&mut workspace, command, database, arguments);
+    match workspace.obstacle {
+        Some(obstacle) => Err(obstacle),
+        None if effort == Effort::Brief && reply == TOO_MUCH_DATA => Ok(None),
+        None => Ok(Some((reply, workspace.lookups))),
+    }
+}
+
+/// Answers a query without a copy of its collection, if it succeeds with little work.
+fn in_place(query: &Operation, row: Option<&Row<'_>>) -> Option<Found> {
+    let value = row.map(|row| (row.value(), row.attachment()));
+    Some((query.query_stored(value)?, counted(row.is_some())))
+}
+
+fn counted(is_hit: bool) -> [u64; 2] {
+    [is_hit, !is_hit].map(u64::from)
+}

@@ -1,0 +1,65 @@
+//! `BlockedClients`: the clients of this node whose commands wait at the leader of the log.
+
+use std::collections::BTreeMap;
+use std::mem;
+
+use crate::base::budget::Waker;
+use crate::redis::wire::reply::Reply;
+use crate::sys::Mutex;
+
+/// What has arrived for a blocked client.
+#[derive(Default)]
+pub(crate) struct News {
+    /// The leader's message with the result of the command.
+    pub result: Option<Vec<u8>>,
+    /// The reply with which another client wants the command to end.
+    pub unblock: Option<Reply>,
+}
+
+/// The clients by their ids. The lock is held only to add or take news.
+#[derive(Default)]
+pub(crate) struct BlockedClients(Mutex<BTreeMap<i64, (News, Waker)>>);
+
+impl BlockedClients {
+    pub fn count(&self) -> usize {
+        self.0.lock().len()
+    }
+
+    pub fn add(&self, client: i64, waker: Waker) {
+        self.0.lock().insert(client, (News::default(), waker));
+    }
+
+    /// Returns the news that the client has not taken.
+    pub fn remove(&self, client: i64) -> News {
+        let removed = self.0.lock().remove(&client);
+        removed.map(|(news, _)| news).unwrap_or_default()
+    }
+
+    pub fn take(&self, client: i64) -> News {
+        let mut clients = self.0.lock();
+        let news = clients.get_mut(&client).map(|(news, _)| news);
+        news.map(mem::take).unwrap_or_default()
+    }
+
+    /// Passes on the result of a command. Returns false if its client has left.
+    pub fn deliver(&self, client: i64, message: &[u8]) -> bool {
+        self.tell(client, |news| news.result = Some(message.to_vec()))
+    }
+
+    /// Asks a client to end its command with this reply. Returns false if the client does not wait.
+    pub fn unblock(&self, client: i64, reply: Reply) -> bool {
+        self.tell(client, |news| news.unblock = Some(reply))
+    }
+
+    fn tell(&self, client: i64, add: impl FnOnce(&mut News)) -> bool {
+        let mut clients = self.0.lock();
+        let Some((news, waker)) = clients.get_mut(&client) else {
+            return false;
+        };
+        add(news);
+        let waker = waker.clone();
+        drop(clients);
+        waker();
+        true
+    }
+}

@@ -1,0 +1,103 @@
+//! The operations of the native clients: reads, writes, counters and transactions.
+//!
+//! | part | job |
+//! |---|---|
+//! | this file | Answers reads at the origin, and sends everything else to the leader. |
+//! | `expiry` | Finds expired values. |
+//! | `run` | Runs requests at the leader. |
+//! | `request` | Defines the requests and their replies. |
+
+mod expiry;
+mod request;
+mod run;
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+
+use self::request::{Fetched, Request};
+use super::local::Obstacle;
+use super::log::{Language, Log};
+use crate::base::encoding::decode;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::large::Link;
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::placement::Key;
+use crate::protocol::versions::Entry;
+
+pub(crate) use self::expiry::sweep;
+pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
+pub(crate) use self::run::run;
+
+/// The native operations of one node. They block for about ten seconds at most.
+#[derive(Clone)]
+pub(crate) struct Keys(pub Arc<Log>);
+
+impl Keys {
+    /// Reads keys at one instant. If the values do not all fit into one message, it reads only the first keys.
+    pub fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
+        let local = &self.0.local;
+        local.check_serving()?;
+        let mut read = local.read();
+        loop {
+            match run::fetch(keys, |key| read.get(Key::new(key))) {
+                Ok(entries) => return entries,
+                Err(Obstacle::Tail(index)) => local.wait_until_applied(index)?,
+                Err(Obstacle::NeedsLeader) => break,
+            }
+            read = local.read_again(read.arrived);
+        }
+        let keys = keys.iter().map(|key| key.as_ref().to_vec().into());
+        let fetched =
+            self.call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect()));
+        // A read has no effect that could be unknown.
+        let fetched = fetched.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))??;
+        Ok(fetched.into_iter().map(Fetched::into_entry).collect())
+    }
+
+    /// Makes writes in their order. Each succeeds or fails by itself.
+    pub fn write(&self, writes: Vec<Write>) -> Result<Vec<Written>, StoreError> {
+        self.check(&writes)?;
+        self.call(&Request::Write(writes))
+    }
+
+    /// Makes all writes at one instant if all comparisons hold. Otherwise returns the position of one that does not.
+    pub fn transact(
+        &self,
+        comparisons: Vec<Comparison>,
+        writes: Vec<Write>,
+    ) -> Result<Option<usize>, StoreError> {
+        self.check(&writes)?;
+        let mut keys = Vec::from_iter(writes.iter().map(|write| &write.key));
+        keys.sort_unstable();
+        if keys.array_windows().any(|[one, next]| one == next) {
+            return Err(RefusalKind::Invalid.because("a transaction may write each key only once"));
+        }
+        self.call(&Request::Transaction(comparisons, writes))
+    }
+
+    fn check(&self, writes: &[Write]) -> Result<(), StoreError> {
+        let mut total = 0;
+        for write in writes {
+            let value = write.change.value().unwrap_or_default();
+            let limits = &self.0.local.limits;
+            limits.check_sizes(write.key.len(), value.len())?;
+            if Link::within(value).is_some() {
+                return Err(RefusalKind::Invalid.because("the value is a link without a content"));
+            }
+            total += value.len();
+        }
+        if total > MAX_VALUE {
+            return Err(RefusalKind::OverLimit.because(format!(
+                "the values in this call have {total} bytes in total, but at most {MAX_VALUE} are accepted; \
+                 send them in several calls"
+            )));
+        }
+        Ok(())
+    }
+
+    fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, StoreError> {
+        let reply = self.0.call(Language::Keys, request.body())?;
+        Ok(decode(&reply).expect("the leader has encoded this reply"))
+    }
+}

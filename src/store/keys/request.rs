@@ -1,0 +1,96 @@
+//! The native requests on their way to the leader, and their replies.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::base::encoding::encode;
+use crate::base::refusal::StoreError;
+use crate::protocol::request::Executed;
+use crate::protocol::versions::{Entry, Value};
+use crate::store::log::Body;
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Request {
+    /// The reply is a [`Written`] for each write.
+    Write(Vec<Write>),
+    /// The reply is the position of a comparison that does not hold, if there is one.
+    Transaction(Vec<Comparison>, Vec<Write>),
+    /// The reply is an error, or a [`Fetched`] for each of the first keys.
+    Fetch(Vec<ByteBuf>),
+    /// Deletes the values of these keys if they have expired. The reply is empty.
+    Expire(Vec<ByteBuf>),
+}
+
+impl Request {
+    pub fn body(&self) -> Body {
+        Arc::new(encode(self).into())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Write {
+    pub key: ByteBuf,
+    pub change: Change,
+    /// The version that the key must have. 0 means that it must have no value.
+    pub if_version: Option<i64>,
+    /// The milliseconds after which the value expires, unless the change keeps an expiry.
+    pub ttl: Option<i64>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Change {
+    Put(ByteBuf),
+    Delete,
+    /// Adds to the number in the value, and keeps the expiry.
+    Increment(i64),
+    /// Keeps the value, and replaces the expiry.
+    Touch,
+    /// Replaces the value, and keeps the expiry.
+    KeepTtl(ByteBuf),
+}
+
+impl Change {
+    pub(super) fn value(&self) -> Option<&[u8]> {
+        match self {
+            Change::Put(value) | Change::KeepTtl(value) => Some(value),
+            Change::Delete | Change::Increment(_) | Change::Touch => None,
+        }
+    }
+}
+
+pub(crate) type Written = Result<Executed, StoreError>;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Comparison {
+    pub key: ByteBuf,
+    pub expected: Expected,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Expected {
+    /// The key must have this version, or no value if it is 0.
+    Version(i64),
+    Value(ByteBuf),
+}
+
+/// The version, the value and the expiry of a key that has a value.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Fetched(Option<(i64, ByteBuf, Option<i64>)>);
+
+impl Fetched {
+    pub fn of(entry: Option<Entry>) -> Fetched {
+        let parts = |Entry { version, value }| {
+            let value: Value = value?;
+            Some((version, value.to_vec().into(), value.expires_at()))
+        };
+        Fetched(entry.and_then(parts))
+    }
+
+    pub fn into_entry(self) -> Option<Entry> {
+        let (version, value, expires_at) = self.0?;
+        let value = Some(Value::from(value.into_vec()).until(expires_at));
+        Some(Entry { version, value })
+    }
+}

@@ -1,0 +1,132 @@
+//! Files of blocks, each of which holds one encoded value. The numbers are little-endian.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 8 | the length of the value |
+//! | 8 | the XXH3 of the value |
+//! | 8 | the XXH3 of the 16 bytes before, seeded with the block's offset and the number of the format |
+//! | the rest | the value |
+//!
+//! Zeros may follow the last block. A journal is synced after each block, so a power cut can tear only the last one.
+//! A bad block that has a successor is therefore damage.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::base::encoding::{append, decode};
+use crate::sys::sync_data;
+
+const FORMAT: u64 = 1;
+const HEADER: usize = 24;
+
+/// A journal grows by this many zeros at a time.
+const ROOM: usize = 1 << 20;
+
+/// The largest buffer that is kept between blocks.
+const BUFFER: usize = 1 << 20;
+
+fn header(length: u64, checksum: u64, offset: u64) -> [u8; HEADER] {
+    let fields = [length, checksum].map(u64::to_le_bytes);
+    let own = xxh3_64_with_seed(fields.as_flattened(), offset << 8 | FORMAT);
+    let all = [fields[0], fields[1], own.to_le_bytes()];
+    all.as_flattened().try_into().expect("it has three fields")
+}
+
+/// Returns the length and the checksum of a block, if this is a valid header for its offset.
+fn parse_header(bytes: &[u8; HEADER], offset: u64) -> Option<(u64, u64)> {
+    let field = |nth: usize| u64::from_le_bytes(bytes.as_chunks().0[nth]);
+    let (length, checksum) = (field(0), field(1));
+    (length > 0 && *bytes == header(length, checksum, offset)).then_some((length, checksum))
+}
+
+pub(super) struct BlockWriter {
+    file: File,
+    /// The end of the last block, and the end of the zeros after it.
+    end: u64,
+    size: u64,
+    room: usize,
+    buffer: Vec<u8>,
+}
+
+impl BlockWriter {
+    pub fn create(path: &Path) -> io::Result<BlockWriter> {
+        Ok(BlockWriter {
+            file: File::create(path)?,
+            end: 0,
+            size: 0,
+            room: 0,
+            buffer: Vec::new(),
+        })
+    }
+
+    /// Makes the file grow ahead of its blocks. A sync that changes neither the size nor the extents of a file need
+    /// not wait for the journal of the file system.
+    pub fn with_room_ahead(self) -> BlockWriter {
+        BlockWriter { room: ROOM, ..self }
+    }
+
+    /// Writes a block, and returns its size.
+    pub fn append(&mut self, value: &impl Serialize) -> io::Result<u64> {
+        self.buffer.resize(HEADER, 0);
+        append(value, &mut self.buffer);
+        let (length, (start, body)) = (self.buffer.len(), self.buffer.split_at_mut(HEADER));
+        start.copy_from_slice(&header(body.len() as u64, xxh3_64(body), self.end));
+        // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost.
+        if self.end + length as u64 > self.size && length < self.room / 16 {
+            self.buffer.resize(self.room, 0);
+        }
+        self.file.write_all_at(&self.buffer, self.end)?;
+        self.size = self.size.max(self.end + self.buffer.len() as u64);
+        self.end += length as u64;
+        self.buffer.clear();
+        self.buffer.shrink_to(BUFFER);
+        Ok(length as u64)
+    }
+
+    pub fn sync(&self) -> io::Result<()> {
+        sync_data(&self.file)
+    }
+}
+
+/// Passes the values in a file to `visit`, and returns the bytes of their blocks. A torn last block is ignored.
+pub(super) fn read<T: DeserializeOwned>(
+    path: &Path,
+    mut visit: impl FnMut(T) -> io::Result<()>,
+) -> io::Result<u64> {
+    let (mut input, mut offset) = (BufReader::new(File::open(path)?), 0);
+    let mut take = |length: u64, bytes: &mut Vec<u8>| {
+        bytes.clear();
+        input.by_ref().take(length).read_to_end(bytes)
+    };
+    let mut bytes = Vec::new();
+    loop {
+        take(HEADER as u64, &mut bytes)?;
+        let start = bytes.first_chunk();
+        let Some((length, checksum)) = start.and_then(|it| parse_header(it, offset)) else {
+            break;
+        };
+        take(length, &mut bytes)?;
+        if xxh3_64(&bytes) != checksum {
+            break;
+        }
+        visit(decode(&bytes).map_err(io::Error::other)?)?;
+        offset += HEADER as u64 + length;
+    }
+    bytes.clear();
+    input.seek(SeekFrom::Start(offset + 1))?;
+    input.read_to_end(&mut bytes)?;
+    let mut later = bytes.array_windows().zip(offset + 1..);
+    if later.any(|(bytes, offset)| parse_header(bytes, offset).is_some()) {
+        let path = path.display();
+        return Err(io::Error::other(format!(
+            "{path} is damaged at byte {offset}"
+        )));
+    }
+    Ok(offset)
+}

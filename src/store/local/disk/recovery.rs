@@ -1,0 +1,125 @@
+//! Reads a data directory: its snapshot, and then its journals.
+
+use std::collections::VecDeque;
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::record::{Identity, Record};
+use super::{blocks, snapshot};
+use crate::store::local::frame::{Frame, Index};
+use crate::store::table::Table;
+use crate::sys::sync_data;
+
+const JOURNAL: &str = "journal-";
+
+/// The end of a node's log when it starts. The default is that of a node without data.
+#[derive(Default)]
+pub(crate) struct Recovered {
+    /// None if the node has never been a member.
+    pub identity: Option<Identity>,
+    /// The last frame that is known to be committed, and its version. The table has the frames up to it.
+    pub committed: Index,
+    pub version: i64,
+    pub tail: VecDeque<Arc<Frame>>,
+}
+
+pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
+    directory.join(format!("{JOURNAL}{number}"))
+}
+
+/// Returns the numbers of the journals, in order. Fails if the directory has a file that does not belong there.
+pub(super) fn list_journals(directory: &Path, lock: &str) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for file in fs::read_dir(directory)? {
+        let name = file?.file_name().display().to_string();
+        if let Some(Ok(number)) = name.strip_prefix(JOURNAL).map(str::parse) {
+            numbers.push(number);
+        } else if ![lock, snapshot::NAME, snapshot::UNFINISHED, "lost+found"].contains(&&*name) {
+            return Err(io::Error::other(format!("{name} is not a file of the log")));
+        }
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Puts the committed frames of a directory into `table`. Also returns the bytes of the journals that it has read.
+pub(super) fn recover(
+    directory: &Path,
+    table: &Table,
+    journals: &[u64],
+) -> io::Result<(Recovered, u64)> {
+    let mut replay = Replay {
+        table,
+        snapshot_end: 0,
+        log: Recovered::default(),
+    };
+    let (mut first_journal, mut bytes) = (1, 0);
+    if let Some((header, until)) = snapshot::read(directory, table)? {
+        replay.log.identity = Some(header.identity);
+        (replay.log.committed, replay.log.version) = (header.after, header.version);
+        (replay.snapshot_end, first_journal) = (until, header.first_journal);
+        if !journals.contains(&first_journal) {
+            return Err(incomplete());
+        }
+    }
+    let current = journals.iter().filter(|number| **number >= first_journal);
+    for (number, expected) in current.zip(first_journal..) {
+        if *number != expected {
+            return Err(incomplete());
+        }
+        let path = journal(directory, *number);
+        bytes += blocks::read(&path, |records: Vec<Record>| {
+            records.into_iter().try_for_each(|it| replay.add(it))
+        })?;
+        // The last process may have ended before its sync, and this one is about to report these frames as stored.
+        sync_data(&File::open(path)?)?;
+    }
+    // The snapshot has effects of these frames, so they have committed even if no later record says so.
+    replay.commit_until(replay.snapshot_end)?;
+    Ok((replay.log, bytes))
+}
+
+struct Replay<'a> {
+    table: &'a Table,
+    /// The last frame of which the snapshot may have effects.
+    snapshot_end: Index,
+    log: Recovered,
+}
+
+impl Replay<'_> {
+    fn add(&mut self, record: Record) -> io::Result<()> {
+        match record {
+            Record::Start { identity, cut } => {
+                self.commit_until(cut)?;
+                self.log.identity = Some(identity);
+                self.log.tail.clear();
+            }
+            Record::Frame { frame, committed } => {
+                self.commit_until(committed)?;
+                if frame.index != self.log.committed + self.log.tail.len() as Index + 1 {
+                    return Err(incomplete());
+                }
+                self.log.tail.push_back(frame);
+            }
+        }
+        Ok(())
+    }
+
+    fn commit_until(&mut self, index: Index) -> io::Result<()> {
+        while self.log.committed < index {
+            let frame = self.log.tail.pop_front().ok_or_else(incomplete)?;
+            // The base of a patch is missing if the snapshot shows its key after a later write.
+            if frame.apply(self.table).lacks_base && frame.index > self.snapshot_end {
+                return Err(incomplete());
+            }
+            (self.log.committed, self.log.version) = (frame.index, frame.version);
+        }
+        Ok(())
+    }
+}
+
+fn incomplete() -> io::Error {
+    io::Error::other("frames are missing from its journals")
+}

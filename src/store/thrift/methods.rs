@@ -1,0 +1,292 @@
+//! The Thrift methods of the store. Each decodes its arguments, calls [`Keys`](crate::store::keys::Keys), and encodes
+//! the reply.
+
+use thrift::{ApplicationError, ApplicationErrorKind};
+
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::request::{Executed, WriteReply};
+use crate::protocol::updates::Update;
+use crate::protocol::versions::Entry;
+use crate::protocol::wire::{from_update, invalid, members, to_read_result};
+use crate::store::keys::{Change, Comparison, Expected, Write};
+use crate::store::log_store::LogStore;
+
+/// Defines the methods that a store on the log does not have.
+macro_rules! unknown {
+    ($($method:ident($($argument:ty),*) -> $result:ty;)*) => {$(
+        fn $method(&self, $(_: $argument),*) -> thrift::Result<$result> {
+            let name = stringify!($method).trim_prefix("handle_");
+            let kind = ApplicationErrorKind::UnknownMethod;
+            Err(ApplicationError::new(kind, format!("unknown method {name}")).into())
+        }
+    )*};
+}
+
+fn plain(key: Vec<u8>, change: Change) -> Write {
+    Write {
+        key: key.into(),
+        change,
+        if_version: None,
+        ttl: None,
+    }
+}
+
+fn conditional(key: Vec<u8>, change: Change, version: i64) -> Write {
+    Write {
+        if_version: Some(version),
+        ..plain(key, change)
+    }
+}
+
+fn expiring(key: Vec<u8>, change: Change, ttl: i64) -> Write {
+    Write {
+        ttl: Some(ttl).filter(|ttl| *ttl != 0),
+        ..plain(key, change)
+    }
+}
+
+fn decode_write(write: wire::Write, update: Option<Update>) -> thrift::Result<Write> {
+    let missing = || invalid("received a write without a key".into());
+    let change = match (update, write.value) {
+        (None, Some(value)) => Change::Put(value.into()),
+        (None, None) => Change::Delete,
+        (Some(Update::Increment(amount)), _) => Change::Increment(amount),
+        (Some(Update::Touch), _) => Change::Touch,
+        (Some(Update::KeepTtl), Some(value)) => Change::KeepTtl(value.into()),
+        _ => return Err(invalid("received an update of an unknown kind".into())),
+    };
+    let key = write.key.ok_or_else(missing)?;
+    Ok(Write {
+        if_version: write.if_version,
+        ..expiring(key, change, write.ttl.unwrap_or(0))
+    })
+}
+
+fn decode_update(update: wire::Update) -> thrift::Result<Write> {
+    let (write, update) = from_update(update).map_err(invalid)?;
+    decode_write(write, update)
+}
+
+fn decode_comparison(comparison: wire::Comparison) -> thrift::Result<Comparison> {
+    let expected = match (comparison.version, comparison.value) {
+        (Some(version), None) => Some(Expected::Version(version)),
+        (None, Some(value)) => Some(Expected::Value(value.into())),
+        _ => None,
+    };
+    let incomplete = || invalid("a comparison needs a key, and either `version` or `value`".into());
+    let (key, expected) = comparison.key.zip(expected).ok_or_else(incomplete)?;
+    let key = key.into();
+    Ok(Comparison { key, expected })
+}
+
+impl LogStore {
+    pub(super) fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        Ok(self.keys.fetch(&[key])?.swap_remove(0))
+    }
+
+    fn write_one(&self, write: Write) -> Result<Executed, StoreError> {
+        self.keys.write(vec![write])?.swap_remove(0)
+    }
+
+    fn write_each(
+        &self,
+        writes: impl Iterator<Item = thrift::Result<Write>>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        let writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
+        // Clients send no writes to read the clock.
+        if writes.is_empty() {
+            return Ok(Vec::new());
+        }
+        let replies = self.keys.write(writes)?.into_iter();
+        let replies = replies.map(|it| it.map_or_else(WriteReply::Refused, WriteReply::from));
+        Ok(replies.map(Into::into).collect())
+    }
+
+    fn with_clock(&self, results: Vec<wire::WriteResult>) -> wire::PrimaryReply {
+        wire::PrimaryReply::new(results, self.node.time())
+    }
+}
+
+impl StoreSyncHandler for LogStore {
+    fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        // The `get` of 2009 declares no exception, so a refusal is sent as an application exception.
+        let entry = self.fetch_one(&key).map_err(String::from)?;
+        let value = entry.and_then(|entry| entry.value);
+        Ok(value.map_or_else(Vec::new, |value| value.to_vec()))
+    }
+
+    fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
+        let write = plain(key, Change::Put(value.into()));
+        self.write_one(write).map_err(String::from)?;
+        Ok(())
+    }
+
+    fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        let write = plain(key, Change::Put(value.into()));
+        Ok(self.write_one(write)?.outcome.version)
+    }
+
+    fn handle_fetch(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        Ok(to_read_result(self.fetch_one(&key)?))
+    }
+
+    fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
+        Ok(self.write_one(plain(key, Change::Delete))?.outcome.existed)
+    }
+
+    fn handle_write_if(
+        &self,
+        key: Vec<u8>,
+        value: Vec<u8>,
+        version: i64,
+    ) -> thrift::Result<wire::WriteResult> {
+        let write = conditional(key, Change::Put(value.into()), version);
+        Ok(WriteReply::from(self.write_one(write)?).into())
+    }
+
+    fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
+        let write = conditional(key, Change::Delete, version);
+        Ok(WriteReply::from(self.write_one(write)?).into())
+    }
+
+    fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
+        let write = expiring(key, Change::Increment(amount), ttl);
+        Ok(self.write_one(write)?.sum()?)
+    }
+
+    fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
+        let write = expiring(key, Change::Touch, ttl);
+        Ok(self.write_one(write)?.outcome.existed)
+    }
+
+    fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
+        let write = plain(key, Change::KeepTtl(value.into()));
+        Ok(self.write_one(write)?.outcome.version)
+    }
+
+    fn handle_write_many(
+        &self,
+        writes: Vec<wire::Write>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        self.write_each(writes.into_iter().map(|it| decode_write(it, None)))
+    }
+
+    fn handle_update_many(
+        &self,
+        updates: Vec<wire::Update>,
+    ) -> thrift::Result<Vec<wire::WriteResult>> {
+        self.write_each(updates.into_iter().map(decode_update))
+    }
+
+    fn handle_write_as_primary(
+        &self,
+        writes: Vec<wire::Write>,
+        _generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        Ok(self.with_clock(self.handle_write_many(writes)?))
+    }
+
+    fn handle_update_as_primary(
+        &self,
+        updates: Vec<wire::Update>,
+        _generation: i64,
+    ) -> thrift::Result<wire::PrimaryReply> {
+        Ok(self.with_clock(self.handle_update_many(updates)?))
+    }
+
+    fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        let entries = self.keys.fetch(&keys)?;
+        Ok(entries.into_iter().map(to_read_result).collect())
+    }
+
+    fn handle_fetch_atomically(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
+        let count = keys.len();
+        let results = self.handle_fetch_many(keys)?;
+        if results.len() < count {
+            let reason = "the values do not fit into one message; read fewer keys at a time";
+            return Err(RefusalKind::OverLimit.because(reason).into());
+        }
+        Ok(results)
+    }
+
+    fn handle_write_atomically(
+        &self,
+        comparisons: Vec<wire::Comparison>,
+        writes: Vec<wire::Write>,
+        _id: wire::WriteId,
+    ) -> thrift::Result<wire::TransactionResult> {
+        let comparisons = comparisons.into_iter().map(decode_comparison);
+        let mut comparisons: Vec<Comparison> = comparisons.collect::<Result<_, _>>()?;
+        let writes = writes.into_iter().map(|it| decode_write(it, None));
+        let mut writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
+        for write in &mut writes {
+            if let Some(version) = write.if_version.take() {
+                let (key, expected) = (write.key.clone(), Expected::Version(version));
+                comparisons.push(Comparison { key, expected });
+            }
+        }
+        let mut keys = Vec::from_iter(comparisons.iter().map(|it| it.key.to_vec()));
+        let differing = self.keys.transact(comparisons, writes)?;
+        let key = differing.map(|position| keys.swap_remove(position));
+        Ok(wire::TransactionResult::new(key.is_some(), key))
+    }
+
+    fn handle_topology(&self) -> thrift::Result<wire::Topology> {
+        self.local().check_serving()?;
+        let ring = self.node.ring();
+        let placement = Placement::new(ring.nodes().map(|it| ProcessId::new(it.clone(), 0)));
+        Ok(wire::Topology::new(
+            members(&placement),
+            false,
+            Vec::new(),
+            self.node.network(),
+            FEATURE_LEVEL,
+        ))
+    }
+
+    unknown! {
+        handle_list_keys(Vec<u8>, Vec<u8>, i32) -> wire::KeyPage;
+        handle_list_pairs(wire::KeyRange, bool) -> wire::PairPage;
+        handle_wait_for_change(Vec<u8>, i64, i32) -> wire::ReadResult;
+        handle_wait_for_prefix(Vec<u8>, Vec<u8>, i32) -> wire::ChangedKeys;
+        handle_wait_for_lock(Vec<u8>, i64, i32, bool) -> bool;
+        handle_scan(i64, wire::Cursor, wire::KeyRange, bool) -> wire::ScannedKeys;
+        handle_take_snapshot(i64, i64, wire::SnapshotStep) -> ();
+        handle_scan_sorted(i64, wire::KeyRange, i32, bool) -> wire::SortedKeys;
+        handle_fetch_link(Vec<u8>) -> wire::ReadResult;
+        handle_read_piece(Vec<u8>, Vec<u8>, i32, i32) -> Vec<u8>;
+        handle_write_piece(Vec<u8>, Vec<u8>, i32, Vec<u8>) -> ();
+        handle_write_link(wire::Write) -> wire::WriteResult;
+        handle_stats(bool) -> wire::NodeStats;
+        handle_held_copy(Vec<u8>) -> wire::HeldCopy;
+        handle_forget_directories() -> ();
+        handle_retire() -> ();
+        handle_replicate(wire::NodeId, Vec<wire::Copy>, i64, i64) -> wire::ReplicateResult;
+        handle_wait_until_finished(i64, i64) -> bool;
+        handle_recall_writes(Vec<wire::WriteId>) -> Vec<wire::WriteResult>;
+        handle_fetch_as_owner(Vec<Vec<u8>>, i64) -> Vec<wire::ReadResult>;
+        handle_read_chunk(Vec<u8>, Vec<u8>, i32, i32, bool) -> Vec<u8>;
+        handle_wait_as_owner(Vec<u8>, i64, i32) -> wire::ReadResult;
+        handle_wait_for_commits(Vec<u8>, i64, i64) -> wire::CommittedKeys;
+        handle_report(wire::Report) -> wire::Report;
+        handle_rebalance_status(wire::RebalanceStatus, bool) -> wire::StatusReply;
+        handle_pull(wire::Pull) -> wire::Page;
+        handle_pull_writes(wire::Pull, i64) -> wire::RecentWrites;
+        handle_count_keys(i64) -> Vec<wire::KeyCount>;
+        handle_scan_from(i64, i32, Vec<u8>, Vec<u8>, i32) -> wire::RingKeys;
+        handle_take_turn(Vec<u8>, wire::WriteId, i32, bool) -> wire::ReadResult;
+        handle_end_turn(Vec<u8>, wire::WriteId) -> ();
+        handle_take_turns(Vec<Vec<u8>>, wire::WriteId, i32, bool) -> ();
+        handle_end_turns(Vec<Vec<u8>>, wire::WriteId) -> ();
+        handle_deliver(i64, i64, i64, Vec<wire::BusMessage>) -> Vec<wire::BusAnswer>;
+        handle_finish_writes(i64) -> wire::FinishedWrites;
+        handle_clear_tombstones(i64, Vec<i64>) -> ();
+        handle_vet(i64, wire::TermId, Vec<wire::KeyValue>) -> Vec<i32>;
+        handle_evict(wire::NodeId, i64) -> i32;
+        handle_idle_times(Vec<Vec<u8>>) -> Vec<i64>;
+        handle_mark_committed(wire::NodeId, i64) -> ();
+    }
+}
