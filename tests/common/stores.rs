@@ -26,6 +26,22 @@ pub struct Stores {
     environment: &'static [&'static str],
 }
 
+/// Returns true if every store of this run is on the log. Only the tests that expect no failover can pass then.
+pub fn is_run_on_log() -> bool {
+    std::env::var_os("TEST_ON_LOG").is_some()
+}
+
+fn log_members(size: usize) -> String {
+    format!("--log-members={size}")
+}
+
+/// Waits until the log of a node has begun.
+pub fn wait_for_log(node: &NodeProcess) {
+    eventually("the log has begun", SOON, || {
+        call(StoreSyncClient::new, &node.location, |node| node.topology()).is_ok()
+    });
+}
+
 impl Stores {
     /// Starts `size` nodes with these options, and waits until the store is settled.
     pub fn start(size: usize, options: &[&str]) -> Stores {
@@ -46,11 +62,30 @@ impl Stores {
         stores.fill(size, None, options)
     }
 
+    /// Starts the members of a log, and waits until all serve. The first is the leader.
+    pub fn start_on_log(size: usize, options: &[&str]) -> Stores {
+        Stores::start(size, &[options, &[&log_members(size)]].concat())
+    }
+
+    /// The same with tiny chunks.
+    pub fn start_on_log_with_tiny_chunks(size: usize, options: &[&str]) -> Stores {
+        Stores::start_with_tiny_chunks(size, &[options, &[&log_members(size)]].concat())
+    }
+
+    fn has_log(&self) -> bool {
+        self.options
+            .iter()
+            .any(|it| it.starts_with("--log-members"))
+    }
+
     fn fill(self, size: usize, zone: Option<usize>, options: &[&str]) -> Stores {
         let mut stores = Stores {
             options: options.iter().map(ToString::to_string).collect(),
             ..self
         };
+        if is_run_on_log() && !stores.has_log() {
+            stores.options.push(log_members(size));
+        }
         let port = free_port().to_string();
         stores
             .nodes
@@ -68,7 +103,12 @@ impl Stores {
         for node in &stores.nodes {
             stores.callable.add(node.location.clone());
         }
-        stores.settle();
+        if stores.has_log() {
+            stores.nodes.sort_by_key(|node| node.location.clone());
+            stores.nodes.iter().for_each(wait_for_log);
+        } else {
+            stores.settle();
+        }
         stores
     }
 

@@ -291,6 +291,22 @@ fn large_values_give_the_same_replies_as_a_real_server() {
     });
 }
 
+#[test]
+fn the_log_gives_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    compare_single_keys(|options| Stores::start_on_log(3, options));
+    compare_several_keys(Stores::start_on_log);
+    compare_streams(Stores::start_on_log);
+}
+
+#[test]
+fn large_values_on_the_log_give_the_same_replies_as_a_real_server() {
+    isolated_test!();
+    compare_single_keys(|options| Stores::start_on_log_with_tiny_chunks(3, options));
+    compare_several_keys(Stores::start_on_log_with_tiny_chunks);
+    compare_streams(Stores::start_on_log_with_tiny_chunks);
+}
+
 fn compare_single_keys(start: impl FnOnce(&[&str]) -> Stores) {
     let Some(server) = Reference::start("") else {
         return;

@@ -20,6 +20,7 @@ mod failover;
 mod keyspace;
 mod large_values;
 mod local_reads;
+mod log;
 mod memory;
 mod moving;
 mod order_workload;
@@ -41,7 +42,7 @@ use std::io;
 use std::net::TcpStream;
 use std::process::Command;
 
-use common::stores::redis_port as port_of;
+use common::stores::{is_run_on_log, redis_port as port_of, wait_for_log};
 use common::{NodeProcess, SOON, skip};
 use resp::Resp;
 
@@ -50,7 +51,18 @@ const REDIS: [&str; 2] = ["--redis", "0"];
 
 /// Starts a cluster of one node with a Redis port.
 fn start(options: &[&str]) -> NodeProcess {
+    if is_run_on_log() {
+        return start_on_log(options);
+    }
     NodeProcess::start("storeserver", &[&REDIS, options, &["--bootstrap"]].concat())
+}
+
+/// Starts a log of one member with a Redis port.
+fn start_on_log(options: &[&str]) -> NodeProcess {
+    let own = ["--bootstrap", "--log-members=1"];
+    let node = NodeProcess::start("storeserver", &[&REDIS, options, &own].concat());
+    wait_for_log(&node);
+    node
 }
 
 fn connect_to(port: u16) -> io::Result<Resp<TcpStream>> {

@@ -21,7 +21,8 @@ use super::scheduler::now;
 
 /// A disk writes so many bytes at once.
 const SECTOR: usize = 512;
-/// The bytes of a file that count. A journal has 64 MiB, and only zeros behind these.
+/// The size of a journal of the database, and the bytes of it that count. It has only zeros behind these.
+const JOURNAL: usize = 64 << 20;
 const USED: usize = 256 * 1024;
 
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
@@ -87,9 +88,10 @@ fn inode(file: &File) -> u64 {
 }
 
 fn bytes_of(file: &File) -> Vec<u8> {
-    let mut bytes = vec![0; USED.min(file.metadata().unwrap().len() as usize)];
+    let size = file.metadata().unwrap().len() as usize;
+    let mut bytes = vec![0; if size < JOURNAL { size } else { USED }];
     file.read_exact_at(&mut bytes, 0).unwrap();
-    assert!(bytes.len() < USED || bytes.ends_with(&[0; SECTOR]));
+    assert!(size < JOURNAL || bytes.ends_with(&[0; SECTOR]));
     bytes
 }
 

@@ -34,6 +34,7 @@ mod limits;
 mod local_reads;
 mod lock_queues;
 mod locks;
+mod log;
 mod lost_majorities;
 mod mixed;
 mod moves;
