@@ -1,4 +1,7 @@
-"""Starts store nodes, Redis and etcd on loopback for a measurement, and kills them afterwards."""
+"""Starts store nodes, Redis and etcd on loopback for a measurement, and kills them afterwards.
+
+With BENCHMARK_LOG=1 in the environment, the store nodes run on the log. The first of them is then the leader.
+"""
 
 from __future__ import annotations
 
@@ -121,14 +124,19 @@ def start_store(
     `tls` is for the connections of this script, if the options turn TLS on.
     """
     nodes: list[Server] = []
-    for _ in range(size):
-        port, thrift = free_port(), free_port()
+    has_log = bool(os.environ.get("BENCHMARK_LOG"))
+    for thrift in sorted(free_port() for _ in range(size)):
+        port = free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
+        options += ["--log-members", str(size)] if has_log else []
         process = spawn(stack, [*launcher, str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}", tls))
-        wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
+        if has_log and len(nodes) < size:
+            wait_until("the node listens", lambda: Connection(nodes[-1].port).call("PING"))
+        else:
+            wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
     return nodes
 
 
