@@ -160,6 +160,30 @@ fn a_pipeline_with_more_replies_than_a_frame_takes_is_answered_whole_and_in_orde
 }
 
 #[test]
+fn a_slow_script_ends_its_frame_and_the_scripts_of_a_transaction_share_a_time_limit() {
+    let node = start_on_log(&[]);
+    let mut client = connect(&node);
+    client.call("SET clock v EX 1000");
+    let endless = eval("while true do end", "0");
+    let times = client.pipeline(&["TTL clock", &endless, "TTL clock"]);
+    assert_ne!(times[0], times[2]);
+    let slow = eval("for _ = 1, 1e6 do end", "0");
+    let commands = [vec!["MULTI"], vec![&slow[..]; 5_000], vec!["EXEC"]].concat();
+    let reply = client.pipeline(&commands).pop().unwrap();
+    assert!(reply.contains("time limit"), "{reply}");
+}
+
+#[test]
+fn a_request_that_turns_out_to_be_http_runs_no_command() {
+    let node = start_on_log(&[]);
+    let mut page = connect(&node);
+    let request = b"SET a 1\r\nHost: localhost\r\n";
+    page.0.get_mut().write_all(request).unwrap();
+    assert!(page.receive().is_err());
+    assert_eq!(connect(&node).call("DEL a"), ":0");
+}
+
+#[test]
 fn a_script_that_never_ends_holds_up_no_read_and_changes_nothing() {
     let node = start_on_log(&[]);
     let (mut looping, mut reader) = (connect(&node), connect(&node));

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::encoding::{append, decode, take, values};
-use crate::base::refusal::StoreError;
-use crate::redis::commands::definition::Command;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::redis::commands::definition::{Access, Command};
 use crate::redis::execution::exec::Queued;
 use crate::redis::execution::pipeline::MAX_PIPELINE;
 use crate::redis::run::steps::{
@@ -28,6 +28,12 @@ use crate::sys::Instant;
 /// A request is sent once it has this many bytes.
 const MAX_BYTES: usize = 256 << 10;
 
+/// With this many open requests, the log has not committed for a long time, and clients that leave add no more. The
+/// leader then keeps what it has of them, and an item that it hands to one of them is put back.
+const MAX_OPEN_REQUESTS: usize = 100_000;
+
+const NOT_READ: &str = "the leader has not answered this read";
+
 /// What becomes of the answer to a step.
 pub(super) enum Expected {
     /// A reply that the origin has made. It has no step, and only waits for its turn.
@@ -35,7 +41,9 @@ pub(super) enum Expected {
     Command(&'static Command),
     /// All queued commands, including those that the origin runs.
     Exec(Vec<Queued>),
-    Watch,
+    Watch {
+        is_first: bool,
+    },
     /// The client has been answered, or will be by its blocked command. It cannot go on if the step fails.
     Nothing,
 }
@@ -71,6 +79,8 @@ pub(super) struct Reading {
 #[derive(Default)]
 pub(super) struct Losses {
     pub has_lost_watch: bool,
+    /// True if no earlier `WATCH` has succeeded either.
+    pub has_lost_first_watch: bool,
     /// The leader may have a subscription or a waiter that the client does not expect, or lack one.
     pub must_close: bool,
 }
@@ -214,13 +224,19 @@ impl Forwarder {
 
     /// Answers all commands of the request with its error.
     pub fn fail(&mut self, error: StoreError, client: &Client, output: &mut Output) -> Losses {
+        // A read has no effect that could be unknown.
+        let unread = Reply::from(RefusalKind::Unavailable.because(NOT_READ));
         let (error, mut losses) = (Reply::from(error), Losses::default());
         for expected in mem::take(&mut self.expected) {
             let (name, reply) = match &expected {
                 Expected::Ready(name, reply) => (*name, reply),
+                Expected::Command(command) if command.access() == Some(Access::Read) => {
+                    (command.name, &unread)
+                }
                 Expected::Command(command) => (command.name, &error),
                 Expected::Exec(_) => ("exec", &error),
-                Expected::Watch => {
+                Expected::Watch { is_first } => {
+                    losses.has_lost_first_watch |= is_first;
                     losses.has_lost_watch = true;
                     ("watch", &error)
                 }
@@ -244,7 +260,7 @@ impl Forwarder {
         {
             unblocked(&message).put_back(&self.log);
         }
-        if mem::take(&mut self.is_known) {
+        if mem::take(&mut self.is_known) && self.log.open_requests() < MAX_OPEN_REQUESTS {
             let (client, resp) = (self.client, Resp::Two);
             clean_up(&self.log, Sender { client, resp }, &Step::Forget);
         }
@@ -271,7 +287,7 @@ impl Forwarder {
             // Such a command may change how the next ones are handled, as `SELECT` does.
             Expected::Exec(queue) => queue.iter().any(|it| !it.command.runs_at_leader()),
             Expected::Nothing => true,
-            Expected::Ready(..) | Expected::Command(_) | Expected::Watch => false,
+            Expected::Ready(..) | Expected::Command(_) | Expected::Watch { .. } => false,
         };
         self.expected.push_back(expected);
         if let Stage::Open(body) = &mut self.stage
@@ -327,7 +343,7 @@ fn send_answer(expected: Expected, answer: Answer<'_>, client: &mut Client, outp
         (Expected::Exec(queue), Answer::Executed(replies)) => {
             send_executed(&queue, replies, client, output)
         }
-        (Expected::Watch, Answer::Done) => output.reply("watch", &OK, client.resp),
+        (Expected::Watch { .. }, Answer::Done) => output.reply("watch", &OK, client.resp),
         (Expected::Nothing, Answer::Done) => (),
         _ => unreachable!("each answer suits its step"),
     }

@@ -10,7 +10,6 @@ use super::script_host::{Receivers, ScriptHost, Trace};
 use super::task::{Interrupt, KeyTask, Scope, Task};
 use super::workspace::Workspace;
 use crate::diststore::BusTopic;
-use crate::node::redis_errors::Refusal;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::scripts::{self, TOO_MANY_VALUES};
 use crate::redis::pubsub::broadcast;
@@ -18,7 +17,7 @@ use crate::redis::scripts::interpreters::{BRIEF_RUN, LONG_RUN};
 use crate::redis::scripts::invocation::{Effects, Invocation};
 use crate::redis::scripts::lua::{Arguments, Limits, Stopped};
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
+use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA, TOO_MUCH_WORK};
 use crate::redis::workers::Effort;
 use crate::sys::Instant;
 
@@ -30,11 +29,6 @@ const MAX_BRIEF_RUNS: usize = 4;
 
 /// The most bytes that a transaction may copy. A change after a `GET` copies the whole value.
 const MAX_COPIED: usize = 3 << 30;
-
-const TOO_MUCH_WORK: Reply = Reply::refusal(
-    Refusal::OverLimit,
-    "ERR the transaction changes a large value too often; send fewer commands at a time",
-);
 
 /// The attempts at a task, in their order. Its scripts start again in the next one if they have reached a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -15,6 +15,7 @@ use crate::base::refusal::StoreError;
 use crate::diststore::BusMessage;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Executed, WriteRequest};
+use crate::protocol::types::call_deadline;
 use crate::store::access::{Calls, Found, HasRoom, Purpose};
 use crate::store::bus::Answers;
 use crate::store::local::Index;
@@ -81,7 +82,10 @@ impl LogCall {
     pub fn wait(self, log: &Log) -> Result<Vec<u8>, StoreError> {
         match self {
             LogCall::Submit(body) => log.call(Language::Redis, body),
-            LogCall::Await(index) => log.local.wait_until_applied(index).map(|()| Vec::new()),
+            LogCall::Await(index) => log
+                .local
+                .wait_until_applied(index, call_deadline())
+                .map(|()| Vec::new()),
         }
     }
 }

@@ -156,6 +156,11 @@ impl Transaction {
         self.watched.extend(keys.into_iter().map(|key| (key, 0)));
     }
 
+    /// Takes back [`remember`](Transaction::remember), because the leader may not have heard of the keys.
+    pub fn forget_watched(&mut self) {
+        self.watched.clear();
+    }
+
     pub fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }

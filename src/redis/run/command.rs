@@ -39,6 +39,7 @@ pub(super) fn run(workspace: &mut Workspace<'_>, call: &Call<'_>, resp: Resp) ->
             let (began, client) = (Instant::now(), (call.database, resp));
             let outcome = script::eval(workspace, run_on_keys, (eval, arguments), client);
             time = began.elapsed();
+            workspace.script_time += time;
             outcome
         }
         Handler::Server(server) => {

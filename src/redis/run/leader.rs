@@ -21,11 +21,14 @@ use crate::redis::state::waiters::Demand;
 use crate::redis::wire::reply::{Reply, Resp, strings_in};
 use crate::store::local::Databases;
 use crate::store::log::{Draft, Log, Port, Received};
-use crate::sys::Mutex;
+use crate::sys::{Instant, Mutex};
 
-/// A request ends with the step whose answer brings its reply to this many bytes. A short pipeline can ask for
-/// gigabytes, and must not put them all into one frame.
-const MAX_REPLY: usize = 1 << 20;
+/// A frame ends with the step that brings its replies to this many bytes, because a short pipeline can ask for
+/// gigabytes. The origin sends the remaining steps of that request again.
+const MAX_REPLIES: usize = 1 << 20;
+
+/// It also ends with the step during which this time runs out. Its replies wait for its end, and its date stands still.
+const MAX_TIME: Duration = Duration::from_millis(50);
 
 /// The most keys for which a frame makes room in advance.
 const MAX_RESERVED: usize = 4096;
@@ -72,26 +75,31 @@ impl LogPort {
 }
 
 impl Port for LogPort {
-    fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) {
+    fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize {
         let source = Source::Frame(draft);
         let mut frame = FrameRun {
             workspace: Workspace::new(&self.service, draft.local, source, draft.time),
             observers: &mut self.observers.lock(),
             flushed: Databases::NONE,
             scratch: Vec::new(),
+            room: MAX_REPLIES,
+            deadline: Instant::now() + MAX_TIME,
         };
         frame
             .workspace
             .reserve(self.keys_of_last_frame.load(Relaxed).min(MAX_RESERVED));
         // Native clients may have changed keys since the last frame.
         frame.serve_waiters();
-        let replies = Vec::from_iter(requests.iter().map(|it| frame.answer(it)));
+        let answer = |received| (frame.room > 0).then(|| frame.answer(received));
+        let replies = Vec::from_iter(requests.iter().map_while(answer));
+        let count = replies.len();
         self.keys_of_last_frame
             .store(frame.workspace.len(), Relaxed);
         frame.workspace.into_effects().write_to(draft);
         for (received, reply) in requests.iter().zip(replies) {
             draft.reply(received, reply);
         }
+        count
     }
 
     fn observe(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
@@ -120,6 +128,9 @@ struct FrameRun<'a> {
     flushed: Databases,
     /// Holds a reply while it is encoded.
     scratch: Vec<u8>,
+    /// The bytes of replies that the frame may still take. It is 0 once the deadline has passed.
+    room: usize,
+    deadline: Instant,
 }
 
 impl FrameRun<'_> {
@@ -131,10 +142,12 @@ impl FrameRun<'_> {
             self.run_step(step, (client, sender), &mut answers);
             self.end_request();
             self.serve_waiters();
-            if answers.len() >= MAX_REPLY {
+            if answers.len() >= self.room || Instant::now() > self.deadline {
+                self.room = 0;
                 break;
             }
         }
+        self.room = self.room.saturating_sub(answers.len());
         let lookups = mem::take(&mut self.workspace.lookups);
         append(&Answer::Lookups(lookups), &mut answers);
         answers

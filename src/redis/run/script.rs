@@ -15,7 +15,7 @@ use crate::redis::commands::scripts::{self, NO_SCRIPT};
 use crate::redis::commands::table;
 use crate::redis::scripts::cache::Origin;
 use crate::redis::scripts::interpreters::LONG_RUN;
-use crate::redis::scripts::lua::{Arguments, Host, Stopped};
+use crate::redis::scripts::lua::{Arguments, Host, Limits, Stopped};
 use crate::redis::wire::reply::{OK, Outcome, Reply, Resp, quoted};
 
 /// The most lines that one script logs, and the most of its refusals that are reported.
@@ -44,6 +44,8 @@ pub(super) fn eval(
         seed: service.next_seed.fetch_add(1, Relaxed),
         resp,
     };
+    let time = LONG_RUN.time.saturating_sub(workspace.script_time);
+    let limits = Limits { time, ..LONG_RUN };
     workspace.atomically(Undo::Rare, |workspace| {
         let mut host = ScriptHost {
             workspace,
@@ -56,7 +58,7 @@ pub(super) fn eval(
         };
         let result = service
             .interpreters
-            .with(|lua| lua.run(&cached.script, &arguments, LONG_RUN, &mut host))?;
+            .with(|lua| lua.run(&cached.script, &arguments, limits, &mut host))?;
         result.map_err(|stopped| match stopped {
             Stopped::ByHost => host.abort.expect("the host has said why"),
             Stopped::Time => scripts::out_of_time(),

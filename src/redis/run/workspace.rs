@@ -3,6 +3,9 @@
 //! The leader has one workspace for each frame. A collection stays open in it, so all requests of the frame change it
 //! in place, and it is encoded once. A read at the origin has a workspace of its own.
 
+mod effects;
+mod undo;
+
 use std::cell::{Cell, RefCell};
 use std::hash::BuildHasher;
 use std::mem;
@@ -13,19 +16,18 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use self::undo::Savepoint;
 use super::catalog::TableCatalog;
-use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
-use crate::protocol::large::sizes;
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::versions::{Entry, Value};
+use crate::protocol::versions::Entry;
 use crate::redis::commands::key_state::{Expiry, KeyState, Saved, Undo};
 use crate::redis::commands::meter::Meter;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::{Change, Keys, Procedure, Survey};
 use crate::redis::state::engine::ValueLimits;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA};
+use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA, TOO_MUCH_WORK};
 use crate::store::local::{Databases, Local, Obstacle, Read};
 use crate::store::log::{Draft, Seat};
 
@@ -34,11 +36,6 @@ const MAX_COPIED: usize = 3 << 30;
 
 /// The number of keys up to which a search is faster than an index.
 const FEW_KEYS: usize = 4;
-
-const TOO_MUCH_WORK: Reply = Reply::refusal(
-    Refusal::OverLimit,
-    "ERR the transaction changes a large value too often; send fewer commands at a time",
-);
 
 /// The error with which an obstacle passes through a command. No client sees it.
 const INTERRUPTED: Reply = Reply::unavailable("UNAVAILABLE the read was interrupted");
@@ -65,23 +62,6 @@ struct Slot {
     saved_at: usize,
 }
 
-/// What an undo must restore.
-struct Savepoint {
-    undo: Undo,
-    /// The lengths of the workspace's lists.
-    states: usize,
-    hidden: usize,
-    messages: usize,
-    flushed: Databases,
-}
-
-/// What the commands of a frame have done.
-pub(super) struct Effects {
-    flushed: Databases,
-    slots: SmallVec<Slot, 2>,
-    messages: Vec<(Seat, Vec<u8>)>,
-}
-
 pub(super) struct Workspace<'a> {
     pub service: &'a Service,
     /// The number of keys that reads have found, and have not found.
@@ -94,6 +74,8 @@ pub(super) struct Workspace<'a> {
     pub allowance: usize,
     /// Why the source could not give a key. No reply counts then.
     pub obstacle: Option<Obstacle>,
+    /// The time that the scripts of the present request have taken.
+    pub script_time: Duration,
     source: Source<'a>,
     local: &'a Local,
     limits: ValueLimits,
@@ -124,6 +106,7 @@ impl<'a> Workspace<'a> {
             now,
             allowance: MAX_WORKING_BYTES,
             obstacle: None,
+            script_time: Duration::ZERO,
             source,
             local,
             limits: service.store.value_limits(),
@@ -162,29 +145,6 @@ impl<'a> Workspace<'a> {
         reply
     }
 
-    /// Calls `run`, and undoes all that it has done if it fails.
-    pub fn atomically<T, E>(
-        &mut self,
-        undo: Undo,
-        run: impl FnOnce(&mut Self) -> Result<T, E>,
-    ) -> Result<T, E> {
-        self.savepoints.push(Savepoint {
-            undo,
-            states: self.undo_log.len(),
-            hidden: self.hidden.len(),
-            messages: self.messages.len(),
-            flushed: self.flushed,
-        });
-        let result = run(self);
-        let savepoint = self.savepoints.pop().expect("it has just been added");
-        if result.is_ok() {
-            self.keep_since(&savepoint);
-        } else {
-            self.undo_since(&savepoint);
-        }
-        result
-    }
-
     /// Returns true if the key had a value when the frame began, even an expired one.
     pub fn had_value(&self, key: &[u8]) -> bool {
         self.draft().get(Key::new(key)).is_some()
@@ -193,7 +153,7 @@ impl<'a> Workspace<'a> {
     /// Ends a request, and passes the keys that it has changed to `on_change`.
     pub fn end_request(&mut self, mut on_change: impl FnMut(&[u8])) {
         assert!(self.savepoints.is_empty(), "a request ends as a whole");
-        (self.copied, self.sent) = (0, 0);
+        (self.copied, self.sent, self.script_time) = (0, 0, Duration::ZERO);
         for position in self.written.drain(..) {
             let slot = &mut self.slots[position];
             slot.is_written = false;
@@ -217,15 +177,6 @@ impl<'a> Workspace<'a> {
     /// Returns the databases that have been emptied.
     pub fn flushed(&self) -> Databases {
         self.flushed
-    }
-
-    pub fn into_effects(self) -> Effects {
-        assert!(self.written.is_empty(), "the last request has ended");
-        Effects {
-            flushed: self.flushed,
-            slots: self.slots,
-            messages: self.messages,
-        }
     }
 
     fn run_on_key(&mut self, key: &[u8], operation: &Operation) -> Outcome {
@@ -345,56 +296,12 @@ impl<'a> Workspace<'a> {
         Ok(position)
     }
 
-    /// Prepares a slot for a change, which the innermost savepoint can then undo.
-    fn save(&mut self, position: usize) {
-        let depth = self.savepoints.len();
-        let undo = self.savepoints.last().map(|savepoint| savepoint.undo);
-        let slot = self.mark_written(position);
-        if let Some(undo) = undo
-            && slot.saved_at < depth
-        {
-            let (state, saved_at) = (
-                slot.state.save(undo),
-                mem::replace(&mut slot.saved_at, depth),
-            );
-            self.undo_log.push((position, state, saved_at));
-        }
-    }
-
     fn mark_written(&mut self, position: usize) -> &mut Slot {
         let slot = &mut self.slots[position];
         if !mem::replace(&mut slot.is_written, true) {
             self.written.push(position);
         }
         slot
-    }
-
-    fn keep_since(&mut self, savepoint: &Savepoint) {
-        let (depth, slots) = (self.savepoints.len(), &mut self.slots);
-        // The outer savepoint takes over a state, unless it has an earlier one of the same slot.
-        let is_needless = |(position, _, saved_at): &mut (usize, Saved, usize)| {
-            slots[*position].saved_at = depth;
-            *saved_at == depth
-        };
-        self.undo_log
-            .extract_if(savepoint.states.., is_needless)
-            .for_each(drop);
-    }
-
-    fn undo_since(&mut self, savepoint: &Savepoint) {
-        for (position, state, saved_at) in self.undo_log.drain(savepoint.states..) {
-            let slot = &mut self.slots[position];
-            (slot.state, slot.saved_at) = (state.restore(), saved_at);
-        }
-        self.messages.truncate(savepoint.messages);
-        self.flushed = savepoint.flushed;
-        for (position, stored) in self.hidden.split_off(savepoint.hidden) {
-            if self.flushed.has_key(&self.slots[position].key) {
-                self.hidden.push((position, stored));
-            } else {
-                self.slots[position].state = stored;
-            }
-        }
     }
 
     fn position_of(&self, key: &[u8]) -> Option<usize> {
@@ -483,31 +390,4 @@ impl Keys for Workspace<'_> {
         };
         self.slots.iter().filter(is_changed).map(describe).collect()
     }
-}
-
-impl Effects {
-    /// Adds the effects to their frame.
-    pub fn write_to(self, draft: &mut Draft<'_>) {
-        if self.flushed != Databases::NONE {
-            draft.flush(self.flushed);
-        }
-        let version = draft.next_version();
-        draft.reserve(self.slots.len());
-        for slot in self.slots {
-            let (bytes, point, mut state) = (&slot.key[..], slot.point, slot.state);
-            if slot.is_dirty && (slot.may_be_stored || state.exists()) {
-                let value = state.take_value(bytes, is_better_large, usize::MAX);
-                let value = value.map(|value: Value| value.until(state.expiry.date(state.now)));
-                draft.put(Key { point, bytes }, Entry { version, value });
-            }
-        }
-        for (member, message) in self.messages {
-            draft.send(member, message);
-        }
-    }
-}
-
-/// Returns true if a changed value of this size should be large. `is_large` says whether it is already.
-fn is_better_large(size: usize, is_large: bool) -> bool {
-    size >= sizes().large_value / if is_large { 2 } else { 1 }
 }

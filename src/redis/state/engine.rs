@@ -133,7 +133,7 @@ impl Engine {
             Engine::Log(store) => {
                 let local = store.local();
                 local.check_serving()?;
-                local.wait_until_applied(local.read().arrived)?;
+                local.wait_until_applied(local.read().arrived, deadline)?;
                 Ok(local.count())
             }
         }

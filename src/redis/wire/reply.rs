@@ -35,6 +35,10 @@ pub(crate) const TOO_MUCH_DATA: Reply = Reply::refusal(
     Refusal::OverLimit,
     "ERR the request needs more than 512 MiB of memory; ask for less at a time",
 );
+pub(crate) const TOO_MUCH_WORK: Reply = Reply::refusal(
+    Refusal::OverLimit,
+    "ERR the transaction changes a large value too often; send fewer commands at a time",
+);
 
 /// The version of the protocol, which a client chooses with `HELLO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]

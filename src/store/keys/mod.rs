@@ -14,15 +14,17 @@ mod run;
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
+use serde_bytes::Bytes;
 
 use self::request::{Fetched, Request};
 use super::local::Obstacle;
-use super::log::{Language, Log};
+use super::log::{Language, Log, OnReply, Patience};
 use crate::base::encoding::decode;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::Link;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
+use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 
 pub(crate) use self::expiry::sweep;
@@ -42,12 +44,12 @@ impl Keys {
         loop {
             match run::fetch(keys, |key| read.get(Key::new(key))) {
                 Ok(entries) => return entries,
-                Err(Obstacle::Tail(index)) => local.wait_until_applied(index)?,
+                Err(Obstacle::Tail(index)) => local.wait_until_applied(index, call_deadline())?,
                 Err(Obstacle::NeedsLeader) => break,
             }
             read = local.read_again(read.arrived);
         }
-        let keys = keys.iter().map(|key| key.as_ref().to_vec().into());
+        let keys = keys.iter().map(|key| Bytes::new(key.as_ref()));
         let fetched =
             self.call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect()));
         // A read has no effect that could be unknown.
@@ -56,19 +58,33 @@ impl Keys {
     }
 
     /// Makes writes in their order. Each succeeds or fails by itself.
-    pub fn write(&self, writes: Vec<Write>) -> Result<Vec<Written>, StoreError> {
+    pub fn write(&self, writes: Vec<Write<'_>>) -> Result<Vec<Written>, StoreError> {
         self.check(&writes)?;
         self.call(&Request::Write(writes))
+    }
+
+    /// Begins a write, and never blocks. `on_done` may run on any thread, and must not block either.
+    pub fn start_write(&self, write: Write<'_>, on_done: impl FnOnce(Written) + Send + 'static) {
+        let writes = vec![write];
+        if let Err(error) = self.check(&writes) {
+            return on_done(Err(error));
+        }
+        let on_reply: OnReply = Box::new(move |reply| {
+            on_done(reply.and_then(|reply| decoded::<Vec<Written>>(reply).swap_remove(0)));
+            None
+        });
+        let request = (Request::Write(writes).body(), Patience::Limited(on_reply));
+        self.0.submit(Language::Keys, vec![request]);
     }
 
     /// Makes all writes at one instant if all comparisons hold. Otherwise returns the position of one that does not.
     pub fn transact(
         &self,
-        comparisons: Vec<Comparison>,
-        writes: Vec<Write>,
+        comparisons: Vec<Comparison<'_>>,
+        writes: Vec<Write<'_>>,
     ) -> Result<Option<usize>, StoreError> {
         self.check(&writes)?;
-        let mut keys = Vec::from_iter(writes.iter().map(|write| &write.key));
+        let mut keys = Vec::from_iter(writes.iter().map(|write| write.key));
         keys.sort_unstable();
         if keys.array_windows().any(|[one, next]| one == next) {
             return Err(RefusalKind::Invalid.because("a transaction may write each key only once"));
@@ -76,7 +92,7 @@ impl Keys {
         self.call(&Request::Transaction(comparisons, writes))
     }
 
-    fn check(&self, writes: &[Write]) -> Result<(), StoreError> {
+    fn check(&self, writes: &[Write<'_>]) -> Result<(), StoreError> {
         let mut total = 0;
         for write in writes {
             let value = write.change.value().unwrap_or_default();
@@ -96,8 +112,11 @@ impl Keys {
         Ok(())
     }
 
-    fn call<T: DeserializeOwned>(&self, request: &Request) -> Result<T, StoreError> {
-        let reply = self.0.call(Language::Keys, request.body())?;
-        Ok(decode(&reply).expect("the leader has encoded this reply"))
+    fn call<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, StoreError> {
+        Ok(decoded(&self.0.call(Language::Keys, request.body())?))
     }
+}
+
+fn decoded<T: DeserializeOwned>(reply: &[u8]) -> T {
+    decode(reply).expect("the leader has encoded this reply")
 }

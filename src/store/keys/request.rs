@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
+use serde_bytes::{ByteBuf, Bytes};
 
 use crate::base::encoding::encode;
 use crate::base::refusal::StoreError;
@@ -12,27 +12,28 @@ use crate::protocol::versions::{Entry, Value};
 use crate::store::log::Body;
 
 #[derive(Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum Request<'a> {
     /// The reply is a [`Written`] for each write.
-    Write(Vec<Write>),
+    Write(#[serde(borrow)] Vec<Write<'a>>),
     /// The reply is the position of a comparison that does not hold, if there is one.
-    Transaction(Vec<Comparison>, Vec<Write>),
+    Transaction(Vec<Comparison<'a>>, Vec<Write<'a>>),
     /// The reply is an error, or a [`Fetched`] for each of the first keys.
-    Fetch(Vec<ByteBuf>),
+    Fetch(Vec<&'a Bytes>),
     /// Deletes the values of these keys if they have expired. The reply is empty.
     Expire(Vec<ByteBuf>),
 }
 
-impl Request {
+impl Request<'_> {
     pub fn body(&self) -> Body {
         Arc::new(encode(self).into())
     }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Write {
-    pub key: ByteBuf,
-    pub change: Change,
+pub(crate) struct Write<'a> {
+    #[serde(with = "serde_bytes")]
+    pub key: &'a [u8],
+    pub change: Change<'a>,
     /// The version that the key must have. 0 means that it must have no value.
     pub if_version: Option<i64>,
     /// The milliseconds after which the value expires, unless the change keeps an expiry.
@@ -40,18 +41,18 @@ pub(crate) struct Write {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Change {
-    Put(ByteBuf),
+pub(crate) enum Change<'a> {
+    Put(#[serde(with = "serde_bytes")] &'a [u8]),
     Delete,
     /// Adds to the number in the value, and keeps the expiry.
     Increment(i64),
     /// Keeps the value, and replaces the expiry.
     Touch,
     /// Replaces the value, and keeps the expiry.
-    KeepTtl(ByteBuf),
+    KeepTtl(#[serde(with = "serde_bytes")] &'a [u8]),
 }
 
-impl Change {
+impl Change<'_> {
     pub(super) fn value(&self) -> Option<&[u8]> {
         match self {
             Change::Put(value) | Change::KeepTtl(value) => Some(value),
@@ -63,16 +64,17 @@ impl Change {
 pub(crate) type Written = Result<Executed, StoreError>;
 
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Comparison {
-    pub key: ByteBuf,
-    pub expected: Expected,
+pub(crate) struct Comparison<'a> {
+    #[serde(with = "serde_bytes")]
+    pub key: &'a [u8],
+    pub expected: Expected<'a>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Expected {
+pub(crate) enum Expected<'a> {
     /// The key must have this version, or no value if it is 0.
     Version(i64),
-    Value(ByteBuf),
+    Value(#[serde(with = "serde_bytes")] &'a [u8]),
 }
 
 /// The version, the value and the expiry of a key that has a value.

@@ -18,9 +18,7 @@ pub(crate) fn run(draft: &mut Draft<'_>, requests: &[Received]) {
     for received in requests {
         let request = decode(&received.request.body).expect("a member has encoded this request");
         let reply = match request {
-            Request::Write(writes) => {
-                encode(&Vec::from_iter(writes.iter().map(|it| write(draft, it))))
-            }
+            Request::Write(writes) => encode(&write_each(draft, &writes)),
             Request::Transaction(comparisons, writes) => {
                 encode(&transact(draft, &comparisons, &writes))
             }
@@ -71,8 +69,19 @@ fn get(draft: &mut Draft<'_>, key: Key<'_>) -> Option<Entry> {
     None
 }
 
-fn write(draft: &mut Draft<'_>, write: &Write) -> Written {
-    let key = Key::new(&write.key);
+fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>]) -> Vec<Written> {
+    draft.reserve(writes.len());
+    let points = writes.iter().map(|it| Key::new(it.key).point);
+    let placed = writes.iter().zip(draft.local.table.prefetching(points));
+    let mut results = Vec::with_capacity(writes.len());
+    for (each, point) in placed {
+        let bytes = each.key;
+        results.push(write(draft, Key { point, bytes }, each));
+    }
+    results
+}
+
+fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>) -> Written {
     let held = get(draft, key);
     let condition = write.if_version.map(Condition::Version);
     if let Some(outcome) = condition.and_then(|it| it.unmet(held.as_ref(), draft.time)) {
@@ -106,18 +115,21 @@ fn write(draft: &mut Draft<'_>, write: &Write) -> Written {
     Ok(Executed { outcome, number })
 }
 
-fn transact(draft: &mut Draft<'_>, comparisons: &[Comparison], writes: &[Write]) -> Option<usize> {
+fn transact(
+    draft: &mut Draft<'_>,
+    comparisons: &[Comparison<'_>],
+    writes: &[Write<'_>],
+) -> Option<usize> {
     let differing = comparisons.iter().position(|it| !holds(draft, it));
     if differing.is_none() {
-        for each in writes {
-            let written = write(draft, each);
+        for written in write_each(draft, writes) {
             written.expect("a transaction only puts and deletes, which cannot fail");
         }
     }
     differing
 }
 
-fn holds(draft: &mut Draft<'_>, Comparison { key, expected }: &Comparison) -> bool {
+fn holds(draft: &mut Draft<'_>, Comparison { key, expected }: &Comparison<'_>) -> bool {
     let entry = get(draft, Key::new(key));
     match expected {
         Expected::Version(version) => entry.map_or(0, |entry| entry.version) == *version,

@@ -33,6 +33,7 @@ use self::snapshot::Header;
 use super::Local;
 use super::frame::Index;
 use crate::base::error::Error;
+use crate::protocol::types::call_deadline;
 use crate::store::table::Table;
 use crate::sys::{Condvar, Mutex, sync_directory, thread};
 
@@ -158,7 +159,10 @@ impl Disk {
 /// Writes a snapshot, and removes the journals that it replaces.
 fn replace_journals(path: &Path, local: &Local, header: Header) -> io::Result<()> {
     // Frames do not commit while a member is away. The journals then stay until the next snapshot is due.
-    if local.wait_until_applied(header.after).is_err() {
+    if local
+        .wait_until_applied(header.after, call_deadline())
+        .is_err()
+    {
         return Ok(());
     }
     snapshot::write(path, &local.table, header, || local.applying())?;

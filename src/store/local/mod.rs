@@ -24,7 +24,7 @@ use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::{Placement, ProcessId};
-use crate::protocol::types::{CALL_TIMEOUT, call_deadline};
+use crate::protocol::types::call_deadline;
 use crate::sys::{Block, Instant, Mutex, Recycled, mpsc};
 
 pub(crate) use self::disk::{Disk, Identity, Record, Recovered};
@@ -153,7 +153,7 @@ impl Local {
         self.expired.load(Relaxed)
     }
 
-    /// Calls `on_applied` when the table has the frame `index`, or fails after [`CALL_TIMEOUT`].
+    /// Calls `on_applied` when the table has the frame `index`, or fails at the deadline of a call.
     pub fn when_applied(&self, index: Index, on_applied: OnApplied) {
         let mut waiting = self.waiting.lock();
         if self.applied() >= index {
@@ -167,11 +167,11 @@ impl Local {
         });
     }
 
-    /// Works like [`when_applied`](Local::when_applied), but blocks.
-    pub fn wait_until_applied(&self, index: Index) -> Result<(), StoreError> {
+    /// Works like [`when_applied`](Local::when_applied), but blocks, at most until `deadline`.
+    pub fn wait_until_applied(&self, index: Index, deadline: Instant) -> Result<(), StoreError> {
         let (sender, receiver) = mpsc::channel();
         self.when_applied(index, Box::new(move |result| _ = sender.send(result)));
-        let result = receiver.recv_timeout(CALL_TIMEOUT);
+        let result = receiver.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         result.unwrap_or_else(|_| Err(not_committed()))
     }
 
@@ -205,6 +205,5 @@ impl Local {
 }
 
 fn not_committed() -> StoreError {
-    RefusalKind::Unavailable
-        .because("an earlier write has not reached all members within ten seconds")
+    RefusalKind::Unavailable.because("an earlier write has not reached all members in time")
 }

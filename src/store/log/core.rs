@@ -159,6 +159,11 @@ impl<C> Core<C> {
         }
     }
 
+    /// Returns the number of this node's requests that have no reply yet.
+    pub fn open_requests(&self) -> usize {
+        self.member.origin.len()
+    }
+
     pub fn is_leader(&self) -> bool {
         matches!(self.role, Role::Leader(_))
     }

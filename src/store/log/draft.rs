@@ -8,6 +8,7 @@ use super::core::Received;
 use super::message::{Mail, Seat};
 use crate::base::refusal::StoreError;
 use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value, first_version_at, written_at};
 use crate::store::local::{Databases, Frame, Index, Local};
 
@@ -115,7 +116,8 @@ impl<'a> Draft<'a> {
     /// # Errors
     /// Fails if those frames do not commit in time.
     pub fn wait_for_tail(&self) -> Result<(), StoreError> {
-        self.local.wait_until_applied(self.frame.index - 1)
+        self.local
+            .wait_until_applied(self.frame.index - 1, call_deadline())
     }
 
     /// Sends a message to the Redis port of a member, when the frame commits.

@@ -40,6 +40,9 @@ const TICK: Duration = Duration::from_millis(CALL_TIMEOUT.as_millis() as u64 / R
 /// The ticks between two heartbeats on a link.
 const HEARTBEAT_TICKS: usize = 5;
 
+/// The ticks for which a node that stops waits for its last requests. The other members may have stopped first.
+const DRAIN_TICKS: usize = 20;
+
 /// The stack of the executor, on which scripts run.
 const EXECUTOR_STACK: usize = 8 << 20;
 
@@ -79,7 +82,7 @@ pub(crate) struct Log {
     disk: Option<Disk>,
     run_keys: RunKeys,
     port: OnceLock<Weak<dyn Port>>,
-    /// The lock is held for one step, without any system call.
+    /// The lock is held for one step, which never waits.
     state: Mutex<State>,
     /// Wakes the executor.
     has_work: Condvar,
@@ -139,6 +142,25 @@ impl Log {
 
     pub fn is_leader(&self) -> bool {
         self.state.lock().core.is_leader()
+    }
+
+    /// Returns the number of this node's requests that have no reply yet.
+    pub fn open_requests(&self) -> usize {
+        self.state.lock().core.open_requests()
+    }
+
+    /// Waits until this node's requests have committed, for at most [`DRAIN_TICKS`]. Some clean up after clients.
+    pub fn drain(&self) {
+        // The delivery of a frame may submit another request.
+        let is_idle = || {
+            let (_delivering, state) = (self.delivering.lock(), self.state.lock());
+            state.deliveries.is_empty() && state.core.open_requests() == 0
+        };
+        for _ in 0..DRAIN_TICKS {
+            if is_idle() || self.stopped.wait_for(TICK) {
+                return;
+            }
+        }
     }
 
     /// Stops serving, and ends the threads.
@@ -280,8 +302,9 @@ impl Log {
     }
 
     fn follow(self: &Arc<Self>, leader: &Location) {
+        let dialer = self.node.dialer().for_slow_links();
         loop {
-            match Link::dial(self.node.dialer(), leader, self.process) {
+            match Link::dial(&dialer, leader, self.process) {
                 Ok(link) => self.serve(&link, Core::on_dialed),
                 Err(e) => debug!("cannot open a link to the leader: {e}"),
             }
@@ -349,6 +372,7 @@ impl Log {
                     self.local.expect(&frame);
                     self.store(&mut state, Record::Frame { frame, committed });
                 }
+                Output::StoreCommit(index) => self.store(&mut state, Record::Commit(index)),
                 Output::Commit(slice) => state.deliveries.push_back(Delivery::Commit(slice)),
                 Output::GiveUp(caller) => state.deliveries.push_back(Delivery::GiveUp(caller)),
                 Output::Refuse(why) => refusal = Some(why),

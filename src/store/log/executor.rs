@@ -4,7 +4,7 @@
 //! in flight, and the more of them share the next one.
 
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::mem;
 
 use super::core::Received;
 use super::draft::{Changes, Draft};
@@ -16,8 +16,9 @@ pub(crate) type RunKeys = fn(&mut Draft<'_>, &[Received]);
 
 /// The Redis port of a node.
 pub(crate) trait Port: Send + Sync {
-    /// Runs requests at the leader, and replies to each.
-    fn run(&self, draft: &mut Draft<'_>, requests: &[Received]);
+    /// Runs the first requests at the leader, and replies to each. Returns their number, which is not 0 if there are
+    /// any. The others get the next frame.
+    fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize;
 
     /// Learns at the leader that native clients have changed these keys. Returns true if it then needs a frame.
     fn observe(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool;
@@ -58,46 +59,43 @@ impl<'a> Executor<'a> {
     ) {
         let is_native = |it: &mut Received| it.request.language == Language::Keys;
         let native = Vec::from_iter(batch.extract_if(.., is_native));
-        let mut has_waiters = false;
+        let (run_keys, mut has_waiters) = (self.run_keys, false);
         if !native.is_empty() {
-            self.make_frame(&native, self.run_keys, &mut propose);
+            self.make_frame(|draft| run_keys(draft, &native), &mut propose);
             let changes = self.tail.back().expect("a frame has just been made");
             has_waiters = port.is_some_and(|port| port.observe(&mut changes.keys()));
         }
-        if !batch.is_empty() || has_waiters {
-            let run = |draft: &mut Draft<'_>, requests: &[Received]| match port {
-                Some(port) => port.run(draft, requests),
-                None => refuse(draft, requests, "the leader has no Redis port"),
+        let mut rest = &batch[..];
+        while mem::take(&mut has_waiters) || !rest.is_empty() {
+            let run = |draft: &mut Draft<'_>| match port {
+                Some(port) => port.run(draft, rest),
+                None => refuse(draft, rest),
             };
-            self.make_frame(&batch, run, &mut propose);
+            rest = &rest[self.make_frame(run, &mut propose)..];
         }
     }
 
-    fn make_frame(
+    fn make_frame<T>(
         &mut self,
-        requests: &[Received],
-        run: impl FnOnce(&mut Draft<'_>, &[Received]),
+        run: impl FnOnce(&mut Draft<'_>) -> T,
         propose: &mut impl FnMut(Frame, Vec<Mail>),
-    ) {
+    ) -> T {
         let applied = self.local.applied();
         self.tail.retain(|changes| changes.index > applied);
         let now = self.local.date();
-        let begin = || Draft::new(self.local, &self.tail, self.end, now, self.members);
-        let mut draft = begin();
-        // A bug in one command must not stop all writes. Nobody has seen the draft, so it can simply be dropped.
-        if catch_unwind(AssertUnwindSafe(|| run(&mut draft, requests))).is_err() {
-            draft = begin();
-            refuse(&mut draft, requests, "a command has panicked at the leader");
-        }
+        let mut draft = Draft::new(self.local, &self.tail, self.end, now, self.members);
+        let result = run(&mut draft);
         let (frame, mail, changes) = draft.finish();
         self.end = (frame.index, frame.version);
         self.tail.push_back(changes);
         propose(frame, mail);
+        result
     }
 }
 
-fn refuse(draft: &mut Draft<'_>, requests: &[Received], reason: &str) {
+fn refuse(draft: &mut Draft<'_>, requests: &[Received]) -> usize {
     for received in requests {
-        draft.refuse(received, reason);
+        draft.refuse(received, "the leader has no Redis port");
     }
+    requests.len()
 }

@@ -25,60 +25,59 @@ macro_rules! unknown {
     )*};
 }
 
-fn plain(key: Vec<u8>, change: Change) -> Write {
+pub(super) fn plain<'a>(key: &'a [u8], change: Change<'a>) -> Write<'a> {
     Write {
-        key: key.into(),
+        key,
         change,
         if_version: None,
         ttl: None,
     }
 }
 
-fn conditional(key: Vec<u8>, change: Change, version: i64) -> Write {
+fn conditional<'a>(key: &'a [u8], change: Change<'a>, version: i64) -> Write<'a> {
     Write {
         if_version: Some(version),
         ..plain(key, change)
     }
 }
 
-fn expiring(key: Vec<u8>, change: Change, ttl: i64) -> Write {
+pub(super) fn expiring<'a>(key: &'a [u8], change: Change<'a>, ttl: i64) -> Write<'a> {
     Write {
         ttl: Some(ttl).filter(|ttl| *ttl != 0),
         ..plain(key, change)
     }
 }
 
-fn decode_write(write: wire::Write, update: Option<Update>) -> thrift::Result<Write> {
-    let missing = || invalid("received a write without a key".into());
-    let change = match (update, write.value) {
-        (None, Some(value)) => Change::Put(value.into()),
-        (None, None) => Change::Delete,
+/// Returns a write with the condition and the time to live of `terms`.
+pub(super) fn on_terms<'a>(key: &'a [u8], change: Change<'a>, terms: &wire::Write) -> Write<'a> {
+    Write {
+        if_version: terms.if_version,
+        ..expiring(key, change, terms.ttl.unwrap_or(0))
+    }
+}
+
+fn decode_write(write: &wire::Write, update: Option<Update>) -> thrift::Result<Write<'_>> {
+    let change = match (update, write.value.as_deref()) {
+        (None, value) => value.map_or(Change::Delete, Change::Put),
         (Some(Update::Increment(amount)), _) => Change::Increment(amount),
         (Some(Update::Touch), _) => Change::Touch,
-        (Some(Update::KeepTtl), Some(value)) => Change::KeepTtl(value.into()),
+        (Some(Update::KeepTtl), Some(value)) => Change::KeepTtl(value),
         _ => return Err(invalid("received an update of an unknown kind".into())),
     };
-    let key = write.key.ok_or_else(missing)?;
-    Ok(Write {
-        if_version: write.if_version,
-        ..expiring(key, change, write.ttl.unwrap_or(0))
-    })
+    let missing = || invalid("received a write without a key".into());
+    let key = write.key.as_deref().ok_or_else(missing)?;
+    Ok(on_terms(key, change, write))
 }
 
-fn decode_update(update: wire::Update) -> thrift::Result<Write> {
-    let (write, update) = from_update(update).map_err(invalid)?;
-    decode_write(write, update)
-}
-
-fn decode_comparison(comparison: wire::Comparison) -> thrift::Result<Comparison> {
-    let expected = match (comparison.version, comparison.value) {
+fn decode_comparison(comparison: &wire::Comparison) -> thrift::Result<Comparison<'_>> {
+    let expected = match (comparison.version, &comparison.value) {
         (Some(version), None) => Some(Expected::Version(version)),
-        (None, Some(value)) => Some(Expected::Value(value.into())),
+        (None, Some(value)) => Some(Expected::Value(value)),
         _ => None,
     };
     let incomplete = || invalid("a comparison needs a key, and either `version` or `value`".into());
-    let (key, expected) = comparison.key.zip(expected).ok_or_else(incomplete)?;
-    let key = key.into();
+    let parts = comparison.key.as_deref().zip(expected);
+    let (key, expected) = parts.ok_or_else(incomplete)?;
     Ok(Comparison { key, expected })
 }
 
@@ -87,15 +86,14 @@ impl LogStore {
         Ok(self.keys.fetch(&[key])?.swap_remove(0))
     }
 
-    fn write_one(&self, write: Write) -> Result<Executed, StoreError> {
+    fn write_one(&self, write: Write<'_>) -> Result<Executed, StoreError> {
         self.keys.write(vec![write])?.swap_remove(0)
     }
 
-    fn write_each(
+    pub(super) fn write_each(
         &self,
-        writes: impl Iterator<Item = thrift::Result<Write>>,
-    ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
+        writes: Vec<Write<'_>>,
+    ) -> Result<Vec<wire::WriteResult>, StoreError> {
         // Clients send no writes to read the clock.
         if writes.is_empty() {
             return Ok(Vec::new());
@@ -105,7 +103,7 @@ impl LogStore {
         Ok(replies.map(Into::into).collect())
     }
 
-    fn with_clock(&self, results: Vec<wire::WriteResult>) -> wire::PrimaryReply {
+    pub(super) fn with_clock(&self, results: Vec<wire::WriteResult>) -> wire::PrimaryReply {
         wire::PrimaryReply::new(results, self.node.time())
     }
 }
@@ -119,13 +117,13 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
-        let write = plain(key, Change::Put(value.into()));
+        let write = plain(&key, Change::Put(&value));
         self.write_one(write).map_err(String::from)?;
         Ok(())
     }
 
     fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
-        let write = plain(key, Change::Put(value.into()));
+        let write = plain(&key, Change::Put(&value));
         Ok(self.write_one(write)?.outcome.version)
     }
 
@@ -134,7 +132,7 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
-        Ok(self.write_one(plain(key, Change::Delete))?.outcome.existed)
+        Ok(self.write_one(plain(&key, Change::Delete))?.outcome.existed)
     }
 
     fn handle_write_if(
@@ -143,27 +141,27 @@ impl StoreSyncHandler for LogStore {
         value: Vec<u8>,
         version: i64,
     ) -> thrift::Result<wire::WriteResult> {
-        let write = conditional(key, Change::Put(value.into()), version);
+        let write = conditional(&key, Change::Put(&value), version);
         Ok(WriteReply::from(self.write_one(write)?).into())
     }
 
     fn handle_unset_if(&self, key: Vec<u8>, version: i64) -> thrift::Result<wire::WriteResult> {
-        let write = conditional(key, Change::Delete, version);
+        let write = conditional(&key, Change::Delete, version);
         Ok(WriteReply::from(self.write_one(write)?).into())
     }
 
     fn handle_increment(&self, key: Vec<u8>, amount: i64, ttl: i64) -> thrift::Result<i64> {
-        let write = expiring(key, Change::Increment(amount), ttl);
+        let write = expiring(&key, Change::Increment(amount), ttl);
         Ok(self.write_one(write)?.sum()?)
     }
 
     fn handle_touch(&self, key: Vec<u8>, ttl: i64) -> thrift::Result<bool> {
-        let write = expiring(key, Change::Touch, ttl);
+        let write = expiring(&key, Change::Touch, ttl);
         Ok(self.write_one(write)?.outcome.existed)
     }
 
     fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
-        let write = plain(key, Change::KeepTtl(value.into()));
+        let write = plain(&key, Change::KeepTtl(&value));
         Ok(self.write_one(write)?.outcome.version)
     }
 
@@ -171,14 +169,20 @@ impl StoreSyncHandler for LogStore {
         &self,
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        self.write_each(writes.into_iter().map(|it| decode_write(it, None)))
+        let writes = writes.iter().map(|it| decode_write(it, None));
+        Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
     }
 
     fn handle_update_many(
         &self,
         updates: Vec<wire::Update>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        self.write_each(updates.into_iter().map(decode_update))
+        let updates = updates.into_iter().map(from_update);
+        let updates: Vec<_> = updates.collect::<Result<_, _>>().map_err(invalid)?;
+        let writes = updates
+            .iter()
+            .map(|(write, update)| decode_write(write, *update));
+        Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
     }
 
     fn handle_write_as_primary(
@@ -218,19 +222,19 @@ impl StoreSyncHandler for LogStore {
         writes: Vec<wire::Write>,
         _id: wire::WriteId,
     ) -> thrift::Result<wire::TransactionResult> {
-        let comparisons = comparisons.into_iter().map(decode_comparison);
-        let mut comparisons: Vec<Comparison> = comparisons.collect::<Result<_, _>>()?;
-        let writes = writes.into_iter().map(|it| decode_write(it, None));
-        let mut writes: Vec<Write> = writes.collect::<Result<_, _>>()?;
+        let comparisons = comparisons.iter().map(decode_comparison);
+        let mut comparisons: Vec<Comparison<'_>> = comparisons.collect::<Result<_, _>>()?;
+        let writes = writes.iter().map(|it| decode_write(it, None));
+        let mut writes: Vec<Write<'_>> = writes.collect::<Result<_, _>>()?;
         for write in &mut writes {
             if let Some(version) = write.if_version.take() {
-                let (key, expected) = (write.key.clone(), Expected::Version(version));
+                let (key, expected) = (write.key, Expected::Version(version));
                 comparisons.push(Comparison { key, expected });
             }
         }
-        let mut keys = Vec::from_iter(comparisons.iter().map(|it| it.key.to_vec()));
+        let keys = Vec::from_iter(comparisons.iter().map(|it| it.key));
         let differing = self.keys.transact(comparisons, writes)?;
-        let key = differing.map(|position| keys.swap_remove(position));
+        let key = differing.map(|position| keys[position].to_vec());
         Ok(wire::TransactionResult::new(key.is_some(), key))
     }
 

@@ -125,7 +125,7 @@ fn a_member_of_the_log_reads_by_itself_but_never_says_that_a_key_has_expired() {
         let replies = Resp::new(&connect(2)).pipeline(&reads);
         assert_eq!(replies, ["\"1", "[$-1, $-1]", "[]", ":1"]);
         sleep(ms(600));
-        assert!(call(2, "GET brief").starts_with("-OUTCOMEUNKNOWN"));
+        assert!(call(2, "GET brief").starts_with("-UNAVAILABLE"));
         cluster.heal();
         assert_eq!(call(2, "GET brief"), "$-1");
         assert_eq!(call(3, "DBSIZE"), ":1");
@@ -145,6 +145,20 @@ fn a_request_that_the_log_has_given_up_never_overtakes_a_later_one() {
         assert_eq!(redis.call("SET k second"), "+OK");
         sleep(ms(5_000));
         assert_eq!(HOSTS.map(|host| call(host, "GET k")), ["\"second"; 3]);
+    });
+}
+
+#[test]
+fn a_watch_or_a_subscription_that_the_log_has_given_up_leaves_nothing_behind() {
+    simulate(2, || {
+        let (cluster, pooled) = (three_members(""), connect(2));
+        cluster.split(&[3], Link::Drops);
+        let mut redis = Resp::new(&pooled);
+        assert!(redis.call("WATCH k").starts_with('-'));
+        assert!(Resp::new(&connect(2)).try_call("SUBSCRIBE news").is_err());
+        cluster.heal();
+        assert_eq!(redis.pipeline(&["MULTI", "INCR n", "EXEC"])[2], "[:1]");
+        assert_eq!(call(2, "PUBLISH news text"), ":0");
     });
 }
 

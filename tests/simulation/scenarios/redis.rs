@@ -236,5 +236,7 @@ fn the_idle_time_of_a_key_ends_with_a_read_at_any_node() {
         }
         sleep(ms(8_000));
         assert_eq!(call(1, "OBJECT IDLETIME k"), "$-1");
+        let commands = ["MULTI", "SET k v", "OBJECT IDLETIME k", "EXEC"];
+        assert_eq!(Resp::new(&connect(1)).pipeline(&commands)[3], "[+OK, :0]");
     });
 }

@@ -41,6 +41,7 @@ impl Session {
             let why = "expected the Redis protocol, but got HTTP, which a web page may have sent";
             self.end = Some(Err(Closing::new(CloseReason::Malformed, why)));
             self.pipeline = Pipeline::default();
+            self.forwarder.iter_mut().for_each(|it| it.clear());
             return Handled::Taken;
         }
         let counted_as = command.map_or(UNKNOWN, |command| command.name);

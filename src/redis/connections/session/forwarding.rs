@@ -15,6 +15,7 @@ use crate::redis::execution::pipeline::Handled;
 use crate::redis::run::read;
 use crate::redis::run::steps::{Call, Step, Words};
 use crate::redis::wire::input::Input;
+use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::{OK, Reply};
 use crate::redis::workers::Effort;
 use crate::rpc::server_state::Closing;
@@ -96,7 +97,10 @@ impl Session {
             return Ok(Some(OK));
         }
         let keys = Words(stored.iter().map(|key| &key[..]).collect());
-        self.add_step(&Step::Watch { is_first, keys }, Expected::Watch);
+        self.add_step(
+            &Step::Watch { is_first, keys },
+            Expected::Watch { is_first },
+        );
         self.transaction.remember(stored);
         Ok(None)
     }
@@ -135,9 +139,14 @@ impl Session {
                 if losses.has_lost_watch {
                     self.transaction.fail_watch();
                 }
+                if losses.has_lost_first_watch {
+                    self.transaction.forget_watched();
+                }
                 // Workers and subscribers reconnect by themselves, but many exit after an error reply.
                 if losses.must_close {
                     forwarder.clear();
+                    // It may have the confirmation of a subscription.
+                    self.output = Output::default();
                     self.end = Some(Err(Closing::new(CloseReason::TimedOut, why)));
                 }
             }
@@ -200,9 +209,9 @@ impl Session {
         effort: Effort,
     ) -> Option<Handled> {
         let (service, forwarder) = (&self.client.service, of(&mut self.forwarder));
-        let local = &*forwarder.log.local;
+        let (local, reading) = (&*forwarder.log.local, forwarder.reading.take());
         local.check_serving().ok()?;
-        let read = match forwarder.reading.take() {
+        let read = match reading {
             None => local.read(),
             Some(Reading { arrived, failure }) => match failure {
                 None => local.read_again(arrived),

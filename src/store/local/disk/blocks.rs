@@ -15,6 +15,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use log::warn;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -79,7 +80,9 @@ impl BlockWriter {
         start.copy_from_slice(&header(body.len() as u64, xxh3_64(body), self.end));
         // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost.
         if self.end + length as u64 > self.size && length < self.room / 16 {
-            self.buffer.resize(self.room, 0);
+            // A node that restarts again and again leaves short journals.
+            self.buffer
+                .resize(length + self.room.min(self.end as usize), 0);
         }
         self.file.write_all_at(&self.buffer, self.end)?;
         self.size = self.size.max(self.end + self.buffer.len() as u64);
@@ -121,12 +124,15 @@ pub(super) fn read<T: DeserializeOwned>(
     bytes.clear();
     input.seek(SeekFrom::Start(offset + 1))?;
     input.read_to_end(&mut bytes)?;
+    let path = path.display();
     let mut later = bytes.array_windows().zip(offset + 1..);
     if later.any(|(bytes, offset)| parse_header(bytes, offset).is_some()) {
-        let path = path.display();
         return Err(io::Error::other(format!(
             "{path} is damaged at byte {offset}"
         )));
+    }
+    if bytes.iter().any(|byte| *byte != 0) {
+        warn!("ignoring the incomplete last block of {path}, at byte {offset}");
     }
     Ok(offset)
 }

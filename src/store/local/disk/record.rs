@@ -21,13 +21,15 @@ pub(crate) enum Record {
     Start { identity: Identity, cut: Index },
     /// `committed` is the last frame that the member knew to be committed when this one came.
     Frame { frame: Arc<Frame>, committed: Index },
+    /// The last frame has committed.
+    Commit(Index),
 }
 
 impl Record {
     /// Returns the last frame of a log that ends with this record.
     pub fn last_index(&self) -> Index {
         match self {
-            Record::Start { cut, .. } => *cut,
+            Record::Start { cut: last, .. } | Record::Commit(last) => *last,
             Record::Frame { frame, .. } => frame.index,
         }
     }
@@ -35,7 +37,7 @@ impl Record {
     pub(super) fn identity(&self) -> Option<Identity> {
         match self {
             Record::Start { identity, .. } => Some(*identity),
-            Record::Frame { .. } => None,
+            Record::Frame { .. } | Record::Commit(_) => None,
         }
     }
 }

@@ -103,6 +103,7 @@ impl Replay<'_> {
                 }
                 self.log.tail.push_back(frame);
             }
+            Record::Commit(index) => self.commit_until(index)?,
         }
         Ok(())
     }
@@ -121,5 +122,5 @@ impl Replay<'_> {
 }
 
 fn incomplete() -> io::Error {
-    io::Error::other("frames are missing from its journals")
+    io::Error::other("its snapshot or one of its journals is missing or incomplete")
 }

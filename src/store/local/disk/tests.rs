@@ -104,6 +104,15 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
 }
 
 #[test]
+fn a_commit_on_its_own_leaves_no_tail() {
+    let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(5, &mut Rng::new(1)));
+    let records = [start(0)].into_iter().chain(stored(&frames));
+    write_journal(directory.path(), 1, records.chain([Record::Commit(5)]));
+    let (_, recovered) = Disk::open(directory.path(), &Table::default()).unwrap();
+    assert_eq!((recovered.committed, recovered.tail.len()), (5, 0));
+}
+
+#[test]
 fn a_start_drops_the_frames_after_its_cut() {
     let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(5, &mut Rng::new(1)));
     write_journal(

@@ -1,6 +1,7 @@
 //! `Member`: what a node has in every role.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 
 use super::origin::{Origin, Ticks};
@@ -22,6 +23,8 @@ pub(in crate::store::log) enum Output<C> {
         frame: Arc<Frame>,
         committed: Index,
     },
+    /// Store that this frame, which is the last one, has committed. Then call `on_stored` with it.
+    StoreCommit(Index),
     Commit(Committed<C>),
     /// Tell this caller that the outcome of its request is unknown.
     GiveUp(C),
@@ -59,6 +62,9 @@ pub(super) struct Member<C> {
     /// The frames after `committed`, without gaps.
     tail: VecDeque<Arc<Slice>>,
     identity: Option<Identity>,
+    /// The last commit that has been sent to the disk on its own, and the last frame at the previous tick.
+    recorded: Index,
+    last_at_tick: Index,
 }
 
 impl<C> Member<C> {
@@ -77,6 +83,8 @@ impl<C> Member<C> {
             committed_version: recovered.version,
             tail: recovered.tail.into_iter().map(without_mail).collect(),
             identity: recovered.identity,
+            recorded: recovered.committed,
+            last_at_tick: 0,
         }
     }
 
@@ -114,6 +122,13 @@ impl<C> Member<C> {
         self.now += 1;
         let callers = self.origin.give_up(self.now);
         self.outputs.extend(callers.into_iter().map(Output::GiveUp));
+        // A commit reaches the disk with the next frame. Without one, a last frame that is damaged later would look
+        // like a torn write, and the cut would drop it at all members.
+        let last = self.last();
+        let is_idle = mem::replace(&mut self.last_at_tick, last) == last && self.tail.is_empty();
+        if is_idle && mem::replace(&mut self.recorded, last) < last {
+            self.outputs.push_back(Output::StoreCommit(last));
+        }
     }
 
     /// Begins an epoch.
@@ -125,6 +140,7 @@ impl<C> Member<C> {
         self.identity = Some(identity);
         self.tail.truncate((cut - self.committed) as usize);
         self.commit_until(cut);
+        self.recorded = cut;
         self.outputs.push_back(Output::Start { identity, cut });
     }
 

@@ -25,7 +25,7 @@ struct Open<C> {
 }
 
 pub(super) struct Origin<C> {
-    /// Ordered by their numbers. A connection has at most one of each patience.
+    /// Ordered by their numbers. A connection waits for at most one at a time.
     open: VecDeque<Open<C>>,
     last: Sequence,
 }
@@ -36,6 +36,10 @@ impl<C> Origin<C> {
             open: VecDeque::new(),
             last: 0,
         }
+    }
+
+    pub fn len(&self) -> usize {
+        self.open.len()
     }
 
     /// Returns the number of the latest request that is open, or 0 if there is none.

@@ -55,7 +55,7 @@ impl Cluster {
                         assert!(is_everywhere || self.synced[nth].is_none());
                         self.answered.extend(committed.callers.iter().flatten());
                     }
-                    Output::GiveUp(_) => unreachable!("no time passes"),
+                    Output::GiveUp(_) | Output::StoreCommit(_) => unreachable!("no time passes"),
                     Output::Refuse(refusal) => self.refusal = Some(refusal),
                 }
             }
@@ -157,6 +157,19 @@ fn an_epoch_begins_after_the_last_frame_that_all_members_have() {
     let cluster = Cluster::new([disk(3, 6), disk(4, 5), disk(2, 7)]);
     assert_eq!((cluster.committed, cluster.synced), ([5; 3], [Some(5); 3]));
     assert!(cluster.cores.iter().all(|core| core.end().0 == 5));
+}
+
+#[test]
+fn a_member_that_is_idle_stores_its_last_commit_once() {
+    let mut cluster = Cluster::new(Default::default());
+    let body = Arc::new(vec![0].into());
+    cluster.cores[1].submit([(Language::Keys, body, Patience::Limited(0))]);
+    cluster.settle();
+    for core in &mut cluster.cores {
+        (0..5).for_each(|_| core.tick());
+        assert!(matches!(core.next_output(), Some(Output::StoreCommit(1))));
+        assert!(core.next_output().is_none());
+    }
 }
 
 #[test]
