@@ -23,8 +23,8 @@ impl Follower {
     pub fn on_message<C>(&self, member: &mut Member<C>, message: Message) {
         match message {
             Message::Append(slice) if slice.frame.index == member.last() + 1 => {
-                // Mutation: `member.append(slice)` → `member.append(slice); member.commit_until(member.last())` fails
-                // `serializable_log`.
+                // Mutation: `member.append(slice)` → `member.append(slice); member.commit_until(member.last())`
+                // fails `serializable_log`.
                 member.append(slice)
             }
             Message::Committed(index) => {

@@ -189,8 +189,8 @@ impl Leader {
     /// Returns the last frame that all members have stored, or None if one of them has not started.
     fn stored_by_all<C>(&self, member: &Member<C>) -> Option<Index> {
         let others = self.followers.iter().map(|follower| follower.stored);
-        // Mutation: `others.fold(member.stored, Ord::min)` → `others.max().flatten().min(member.stored)` fails
-        // `serializable_log`.
+        // Mutation: `others.fold(member.stored, Ord::min)` → `others.max().flatten().min(member.stored)`
+        // fails `serializable_log`.
         others.fold(member.stored, Ord::min)
     }
 }
