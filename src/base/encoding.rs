@@ -1,4 +1,4 @@
-//! The compact encoding of the log's messages and files, which is that of the crate `postcard`.
+//! The compact encoding of the log's messages and files. The crate `postcard` defines it.
 
 use std::mem;
 

@@ -101,7 +101,7 @@ impl Session {
         self.running.is_some() || self.forwarder.as_ref().is_some_and(|it| it.is_closed())
     }
 
-    /// Returns true if no earlier command waits for its reply, apart from those of a running batch.
+    /// Returns true if no earlier command waits for its reply, apart from the commands in a running batch.
     fn is_caught_up(&self) -> bool {
         self.pipeline.is_empty() && self.forwarder.as_ref().is_none_or(|it| it.is_empty())
     }

@@ -24,7 +24,7 @@ use crate::store::log::{Draft, Log, Port, Received};
 use crate::sys::{Instant, Mutex};
 
 /// A frame ends with the step that brings its replies to this many bytes, because a short pipeline can ask for
-/// gigabytes. The origin sends the remaining steps of that request again.
+/// gigabytes. The origin sends the request's remaining steps again.
 const MAX_REPLIES: usize = 1 << 20;
 
 /// It also ends with the step during which this time runs out. Its replies wait for its end, and its date stands still.

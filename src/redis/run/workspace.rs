@@ -91,7 +91,7 @@ pub(super) struct Workspace<'a> {
     savepoints: Vec<Savepoint>,
     /// The earlier states of slots, each with its position and its earlier `saved_at`.
     undo_log: Vec<(usize, Saved, usize)>,
-    /// The bytes that the present request has copied and sent, and those of the replies that its procedure may keep.
+    /// The bytes that the present request has copied and sent, and the size of the replies that its procedure may keep.
     copied: usize,
     sent: usize,
     kept: usize,

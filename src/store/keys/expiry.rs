@@ -1,6 +1,6 @@
 //! Finds the expired values that nobody reads, so that their memory is freed.
 //!
-//! A member only reports what it finds. The leader judges each key again, by the time of its frame and against its tail.
+//! A member only reports what it finds. The leader judges each key again, by its frame's time and its tail.
 
 use std::time::Duration;
 

@@ -48,8 +48,8 @@ const EXECUTOR_STACK: usize = 8 << 20;
 
 /// Gets the reply to a request. It may run on any thread, and must not block.
 ///
-/// If it has left the reply for a thread that sleeps, it may return what wakes that thread. The log calls that after the
-/// last reply of the frame. An earlier wake-up would take the processor from the log, for a single reply.
+/// If it has left the reply for a thread that sleeps, it may return what wakes that thread. The log calls that after
+/// the last reply of the frame. An earlier wake-up would take the processor from the log for one reply.
 pub(crate) type OnReply = Box<dyn FnOnce(Result<&[u8], StoreError>) -> Option<Waker> + Send>;
 
 /// Gives a caller a reply that does not share a frame with others.
@@ -378,7 +378,7 @@ impl Log {
                 Output::Refuse(why) => refusal = Some(why),
             }
         }
-        // A thread that has added no delivery must not wait for those of others. It may be an event loop.
+        // A thread that has added no delivery must not wait for other threads' deliveries. It may be an event loop.
         let must_deliver = state.deliveries.len() > earlier_deliveries;
         let has_work = state.core.has_work();
         drop(state);

@@ -14,7 +14,7 @@ use crate::sys::sync_data;
 
 const JOURNAL: &str = "journal-";
 
-/// The end of a node's log when it starts. The default is that of a node without data.
+/// The end of a node's log when it starts. The default describes a node without data.
 #[derive(Default)]
 pub(crate) struct Recovered {
     /// None if the node has never been a member.
