@@ -28,8 +28,8 @@ use crate::sys::Instant;
 /// A request is sent once it has this many bytes.
 const MAX_BYTES: usize = 256 << 10;
 
-/// With this many open requests, the log has not committed for a long time, and clients that leave add no more. The
-/// leader then keeps what it has of them, and an item that it hands to one of them is put back.
+/// Once this many requests are open, the leader is no longer told about clients that leave. That limits the queue while
+/// the log is stalled. No item is lost, because one that the leader hands to such a client is put back.
 const MAX_OPEN_REQUESTS: usize = 100_000;
 
 const NOT_READ: &str = "the leader has not answered this read";

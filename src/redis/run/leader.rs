@@ -27,7 +27,8 @@ use crate::sys::{Instant, Mutex};
 /// gigabytes. The origin sends the request's remaining steps again.
 const MAX_REPLIES: usize = 1 << 20;
 
-/// It also ends with the step during which this time runs out. Its replies wait for its end, and its date stands still.
+/// A frame also ends with the step during which this time runs out. A longer frame would delay all of its replies, and
+/// would run its last commands with a stale date.
 const MAX_TIME: Duration = Duration::from_millis(50);
 
 /// The most keys for which a frame makes room in advance.

@@ -149,7 +149,8 @@ impl Log {
         self.state.lock().core.open_requests()
     }
 
-    /// Waits until this node's requests have committed, for at most [`DRAIN_TICKS`]. Some clean up after clients.
+    /// Waits until this node's requests have committed, for at most [`DRAIN_TICKS`]. Some of them put back the items of
+    /// clients that have left.
     pub fn drain(&self) {
         // The delivery of a frame may submit another request.
         let is_idle = || {

@@ -13,7 +13,7 @@
 //! | slice | A member's part of a frame: the effects, and the messages and replies that are meant for it. |
 //! | tail | The frames that a member has, but does not know to be committed. |
 //! | epoch | The time of one configuration, which names the members and the leader. |
-//! | cut | The last frame that is kept from the epoch before. Its later frames are dropped. |
+//! | cut | The last frame that a new epoch keeps. The frames after it are dropped. |
 //!
 //! ```text
 //!  origin                     leader                     other member

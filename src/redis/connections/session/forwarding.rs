@@ -145,7 +145,7 @@ impl Session {
                 // Workers and subscribers reconnect by themselves, but many exit after an error reply.
                 if losses.must_close {
                     forwarder.clear();
-                    // It may have the confirmation of a subscription.
+                    // The output may confirm a subscription that has not committed.
                     self.output = Output::default();
                     self.end = Some(Err(Closing::new(CloseReason::TimedOut, why)));
                 }

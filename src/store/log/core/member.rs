@@ -62,8 +62,9 @@ pub(super) struct Member<C> {
     /// The frames after `committed`, without gaps.
     tail: VecDeque<Arc<Slice>>,
     identity: Option<Identity>,
-    /// The last commit that has been sent to the disk on its own, and the last frame at the previous tick.
+    /// The last commit that the disk has been told about without a frame.
     recorded: Index,
+    /// The last frame at the previous tick.
     last_at_tick: Index,
 }
 
