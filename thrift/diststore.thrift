@@ -1030,6 +1030,8 @@ struct Configuration {
     6: optional i32 cluster_size,
     /** A lower bound on the number of members in each placement since the store last settled. */
     7: optional i32 smallest_placement,
+    /** On the log: the leader, the cut and the ranges of each member, in the encoding of the log. */
+    8: optional binary layout,
 }
 
 /** A Paxos ballot, which orders the attempts to choose a configuration. */
@@ -1099,6 +1101,8 @@ struct Report {
     21: optional i32 cluster_size,
     /** A majority of the voters that were lost while another member still held a lease. */
     22: optional list<NodeId> outlived,
+    /** On the log: the sender's epoch and its seal, in the encoding of the log. */
+    23: optional binary claim,
 }
 
 /** The contents of the file `promises` in a data directory. */
@@ -1391,4 +1395,8 @@ service Store extends locator.Locator {
     list<i64> idle_times(1: list<binary> keys),
     /** Reports commits in the same way as `replicate`, for a primary that has no further writes to send. */
     void mark_committed(1: NodeId primary, 2: i64 finished),
+    /** On the log: turns this connection into a link between a member and its leader, once the reply is sent. */
+    void open_link(),
+    /** On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log. */
+    binary ask(1: binary question) throws (1: Refused refused),
 }

@@ -125,18 +125,15 @@ def start_store(
     """
     nodes: list[Server] = []
     has_log = bool(os.environ.get("BENCHMARK_LOG"))
-    for thrift in sorted(free_port() for _ in range(size)):
-        port = free_port()
+    for _ in range(size):
+        thrift, port = free_port(), free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
-        options += ["--log-members", str(size)] if has_log else []
+        options += ["--one-log"] if has_log else []
         process = spawn(stack, [*launcher, str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}", tls))
-        if has_log and len(nodes) < size:
-            wait_until("the node listens", lambda: Connection(nodes[-1].port).call("PING"))
-        else:
-            wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
+        wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
     return nodes
 
 

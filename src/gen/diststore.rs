@@ -7960,10 +7960,12 @@ pub struct Configuration {
   pub cluster_size: Option<i32>,
   /// A lower bound on the number of members in each placement since the store last settled.
   pub smallest_placement: Option<i32>,
+  /// On the log: the leader, the cut and the ranges of each member, in the encoding of the log.
+  pub layout: Option<Vec<u8>>,
 }
 
 impl Configuration {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7>(stamp: F1, seats: F2, absent: F3, tie_breaker: F4, more_standbys: F5, cluster_size: F6, smallest_placement: F7) -> Configuration where F1: Into<Option<Stamp>>, F2: Into<Option<Vec<Seat>>>, F3: Into<Option<Vec<Seat>>>, F4: Into<Option<Seat>>, F5: Into<Option<Vec<Seat>>>, F6: Into<Option<i32>>, F7: Into<Option<i32>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8>(stamp: F1, seats: F2, absent: F3, tie_breaker: F4, more_standbys: F5, cluster_size: F6, smallest_placement: F7, layout: F8) -> Configuration where F1: Into<Option<Stamp>>, F2: Into<Option<Vec<Seat>>>, F3: Into<Option<Vec<Seat>>>, F4: Into<Option<Seat>>, F5: Into<Option<Vec<Seat>>>, F6: Into<Option<i32>>, F7: Into<Option<i32>>, F8: Into<Option<Vec<u8>>> {
     Configuration {
       stamp: stamp.into(),
       seats: seats.into(),
@@ -7972,6 +7974,7 @@ impl Configuration {
       more_standbys: more_standbys.into(),
       cluster_size: cluster_size.into(),
       smallest_placement: smallest_placement.into(),
+      layout: layout.into(),
     }
   }
 }
@@ -7986,6 +7989,7 @@ impl TSerializable for Configuration {
     let mut f_5: Option<Vec<Seat>> = None;
     let mut f_6: Option<i32> = None;
     let mut f_7: Option<i32> = None;
+    let mut f_8: Option<Vec<u8>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8039,6 +8043,10 @@ impl TSerializable for Configuration {
           let val = i_prot.read_i32()?;
           f_7 = Some(val);
         },
+        8 => {
+          let val = i_prot.read_bytes()?;
+          f_8 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8054,6 +8062,7 @@ impl TSerializable for Configuration {
       more_standbys: f_5,
       cluster_size: f_6,
       smallest_placement: f_7,
+      layout: f_8,
     };
     Ok(ret)
   }
@@ -8105,6 +8114,11 @@ impl TSerializable for Configuration {
     if let Some(fld_var) = self.smallest_placement {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I32, 7))?;
       o_prot.write_i32(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.layout {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 8))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -8413,10 +8427,12 @@ pub struct Report {
   pub cluster_size: Option<i32>,
   /// A majority of the voters that were lost while another member still held a lease.
   pub outlived: Option<Vec<NodeId>>,
+  /// On the log: the sender's epoch and its seal, in the encoding of the log.
+  pub claim: Option<Vec<u8>>,
 }
 
 impl Report {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18, F19, F20, F21, F22>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14, is_resting: F15, relayed: F16, grants_covered: F17, is_out_of_service: F18, holds_store: F19, protocol: F20, cluster_size: F21, outlived: F22) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<Relayed>>, F17: Into<Option<bool>>, F18: Into<Option<bool>>, F19: Into<Option<bool>>, F20: Into<Option<i32>>, F21: Into<Option<i32>>, F22: Into<Option<Vec<NodeId>>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F18, F19, F20, F21, F22, F23>(network: F1, sender: F2, gossip_generation: F3, is_goodbye: F4, stamp: F5, configuration: F6, vote: F7, vote_counts: F8, unheard: F9, exited: F10, lost: F11, declared: F12, served: F13, grants: F14, is_resting: F15, relayed: F16, grants_covered: F17, is_out_of_service: F18, holds_store: F19, protocol: F20, cluster_size: F21, outlived: F22, claim: F23) -> Report where F1: Into<Option<String>>, F2: Into<Option<Seat>>, F3: Into<Option<i64>>, F4: Into<Option<bool>>, F5: Into<Option<Stamp>>, F6: Into<Option<Configuration>>, F7: Into<Option<Vote>>, F8: Into<Option<bool>>, F9: Into<Option<Vec<i64>>>, F10: Into<Option<Vec<NodeId>>>, F11: Into<Option<Vec<NodeId>>>, F12: Into<Option<Vec<NodeId>>>, F13: Into<Option<Vec<NodeId>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<Relayed>>, F17: Into<Option<bool>>, F18: Into<Option<bool>>, F19: Into<Option<bool>>, F20: Into<Option<i32>>, F21: Into<Option<i32>>, F22: Into<Option<Vec<NodeId>>>, F23: Into<Option<Vec<u8>>> {
     Report {
       network: network.into(),
       sender: sender.into(),
@@ -8440,6 +8456,7 @@ impl Report {
       protocol: protocol.into(),
       cluster_size: cluster_size.into(),
       outlived: outlived.into(),
+      claim: claim.into(),
     }
   }
 }
@@ -8469,6 +8486,7 @@ impl TSerializable for Report {
     let mut f_20: Option<i32> = None;
     let mut f_21: Option<i32> = None;
     let mut f_22: Option<Vec<NodeId>> = None;
+    let mut f_23: Option<Vec<u8>> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -8600,6 +8618,10 @@ impl TSerializable for Report {
           i_prot.read_list_end()?;
           f_22 = Some(val);
         },
+        23 => {
+          let val = i_prot.read_bytes()?;
+          f_23 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -8630,6 +8652,7 @@ impl TSerializable for Report {
       protocol: f_20,
       cluster_size: f_21,
       outlived: f_22,
+      claim: f_23,
     };
     Ok(ret)
   }
@@ -8768,6 +8791,11 @@ impl TSerializable for Report {
         e.write_to_out_protocol(o_prot)?;
       }
       o_prot.write_list_end()?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.claim {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 23))?;
+      o_prot.write_bytes(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;
@@ -9098,6 +9126,10 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn idle_times(&mut self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>>;
   /// Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
   fn mark_committed(&mut self, primary: NodeId, finished: i64) -> thrift::Result<()>;
+  /// On the log: turns this connection into a link between a member and its leader, once the reply is sent.
+  fn open_link(&mut self) -> thrift::Result<()>;
+  /// On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
+  fn ask(&mut self, question: Vec<u8>) -> thrift::Result<Vec<u8>>;
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -10679,6 +10711,60 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn open_link(&mut self) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("open_link", TMessageType::Call, self.sequence_number());
+        let call_args = StoreOpenLinkArgs {  };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("open_link", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreOpenLinkResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
+  fn ask(&mut self, question: Vec<u8>) -> thrift::Result<Vec<u8>> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("ask", TMessageType::Call, self.sequence_number());
+        let call_args = StoreAskArgs { question };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("ask", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreAskResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -10870,6 +10956,10 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_idle_times(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<i64>>;
   /// Reports commits in the same way as `replicate`, for a primary that has no further writes to send.
   fn handle_mark_committed(&self, primary: NodeId, finished: i64) -> thrift::Result<()>;
+  /// On the log: turns this connection into a link between a member and its leader, once the reply is sent.
+  fn handle_open_link(&self) -> thrift::Result<()>;
+  /// On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
+  fn handle_ask(&self, question: Vec<u8>) -> thrift::Result<Vec<u8>>;
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -11055,6 +11145,12 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_mark_committed(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_mark_committed(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_open_link(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_open_link(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_ask(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_ask(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -14341,6 +14437,103 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_open_link<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let _ = StoreOpenLinkArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_open_link() {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("open_link", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreOpenLinkResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("open_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("open_link", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
+  pub fn process_ask<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreAskArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_ask(args.question) {
+      Ok(handler_return) => {
+        let message_ident = TMessageIdentifier::new("ask", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreAskResult { result_value: Some(handler_return), refused: None };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::User(usr_err) => {
+            if usr_err.downcast_ref::<Refused>().is_some() {
+              let err = usr_err.downcast::<Refused>().expect("downcast already checked");
+              let ret_err = StoreAskResult{ result_value: None, refused: Some(*err) };
+              let message_ident = TMessageIdentifier::new("ask", TMessageType::Reply, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              ret_err.write_to_out_protocol(o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            } else {
+              let ret_err = {
+                ApplicationError::new(
+                  ApplicationErrorKind::Unknown,
+                  usr_err.to_string()
+                )
+              };
+              let message_ident = TMessageIdentifier::new("ask", TMessageType::Exception, incoming_sequence_number);
+              o_prot.write_message_begin(&message_ident)?;
+              thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+              o_prot.write_message_end()?;
+              o_prot.flush()
+            }
+          },
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("ask", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("ask", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -14520,6 +14713,12 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "mark_committed" => {
         self.process_mark_committed(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "open_link" => {
+        self.process_open_link(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "ask" => {
+        self.process_ask(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -22428,6 +22627,196 @@ impl StoreMarkCommittedResult {
   fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     let struct_ident = TStructIdentifier::new(String::new());
     o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreOpenLinkArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreOpenLinkArgs {
+}
+
+impl StoreOpenLinkArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreOpenLinkArgs> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreOpenLinkArgs {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreOpenLinkResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreOpenLinkResult {
+}
+
+impl StoreOpenLinkResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreOpenLinkResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreOpenLinkResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreAskArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreAskArgs {
+  question: Vec<u8>,
+}
+
+impl StoreAskArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreAskArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<Vec<u8>> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_bytes()?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreAskArgs.question", &f_1)?;
+    let ret = StoreAskArgs {
+      question: f_1.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_bytes(&self.question)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreAskResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreAskResult {
+  result_value: Option<Vec<u8>>,
+  refused: Option<Refused>,
+}
+
+impl StoreAskResult {
+  fn ok_or(self) -> thrift::Result<Vec<u8>> {
+    if self.refused.is_some() {
+      Err(thrift::Error::User(Box::new(self.refused.unwrap())))
+    } else if self.result_value.is_some() {
+      Ok(self.result_value.unwrap())
+    } else {
+      Err(
+        thrift::Error::Application(
+          ApplicationError::new(
+            ApplicationErrorKind::MissingResult,
+            "no result received for StoreAsk"
+          )
+        )
+      )
+    }
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreAskResult> {
+    i_prot.read_struct_begin()?;
+    let mut f_0: Option<Vec<u8>> = None;
+    let mut f_1: Option<Refused> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        0 => {
+          let val = i_prot.read_bytes()?;
+          f_0 = Some(val);
+        },
+        1 => {
+          let val = Refused::read_from_in_protocol(i_prot)?;
+          f_1 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreAskResult {
+      result_value: f_0,
+      refused: f_1,
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    if let Some(ref fld_var) = self.result_value {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 0))?;
+      o_prot.write_bytes(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(ref fld_var) = self.refused {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 1))?;
+      fld_var.write_to_out_protocol(o_prot)?;
+      o_prot.write_field_end()?
+    }
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -3,11 +3,13 @@
 mod rescue;
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::diststore::StoreSyncProcessor;
 use crate::node::Node;
 use crate::node::endpoint::BindOptions;
@@ -20,7 +22,8 @@ use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
-use crate::store::log_store::LogStore;
+use crate::store::consensus::layout::Offer;
+use crate::store::log_store::{LogStore, Settings, Stored};
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors};
@@ -36,11 +39,8 @@ const PORTS: u16 = 25;
 const MEMORY_PER_ARENA: u64 = 128 << 20;
 
 /// The options that a store on the log does not have.
-const WITHOUT_LOG: [&str; 10] = [
-    "replicas",
-    "cluster_size",
+const WITHOUT_LOG: [&str; 7] = [
     "sync",
-    "force_bootstrap",
     "restore_as",
     "max_memory",
     "max_work_memory",
@@ -195,13 +195,9 @@ struct Options {
     #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
     page_delay: u64,
 
-    /// Run the store on one log, with exactly this many nodes (experimental)
-    ///
-    /// Every node holds every key, and the one with the lowest address leads. Writes wait while any node is away, and
-    /// a node can return only when all of them restart.
-    #[arg(long, value_name = "N", hide = true, value_parser = clap::value_parser!(u16).range(1..=64),
-        conflicts_with_all = WITHOUT_LOG)]
-    log_members: Option<u16>,
+    /// Run the store on one log (experimental)
+    #[arg(long, hide = true, conflicts_with_all = WITHOUT_LOG)]
+    one_log: bool,
 
     #[command(flatten, next_help_heading = "Redis protocol")]
     redis: RedisOptions,
@@ -312,25 +308,60 @@ fn refuse_to_convert_original(options: &Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs a node whose store is on the log, until it has left the cluster.
-fn run_on_log(
-    options: &Options,
-    members: usize,
-    mut bind: BindOptions,
-    redis: Option<RedisServer>,
-) -> Result<(), Error> {
-    if bind.identity.is_some() {
-        return Err(Error::Usage("--log-members cannot be used with TLS".into()));
+/// Creates the node. `is_recovered` is true if its data directory names a cluster.
+fn bind_node(options: &Options, bind: &mut BindOptions, is_recovered: bool) -> Result<Node, Error> {
+    if !is_recovered {
+        options.node.wait_for_route(bind)?;
+    } else if let Err(e) = options.node.choose_route(bind) {
+        // A node with saved state can start anyway, because its directory lists the other members.
+        warn!("{e}");
     }
-    options.node.wait_for_route(&mut bind)?;
-    let node = Node::bind(&bind, SERVICE)?;
-    let max_collection = options.max_value.unwrap_or(DEFAULT_COLLECTION);
-    let limits = (options.limits(usize::MAX), max_collection);
-    let store = LogStore::open(node.clone(), members, limits, options.data.as_deref())?;
-    cli::end_node_on_signals(&node, || {
-        "writes wait until all nodes have restarted".into()
-    });
-    let peers = options.node.peers(&node);
+    let node = Node::bind(bind, SERVICE)?;
+    // The running store would merge into the new one, and serve its empty table until the keys were copied.
+    if options.node.may_reuse_cluster_id() {
+        node.expect_callers();
+    }
+    if !options.node.asks_for_own_cluster() && options.restore_as.is_none() {
+        node.heed_foreign_callers();
+    }
+    Ok(node)
+}
+
+/// Returns the number of listed peers, if they must found a store together.
+fn listed_founders(peers: &[Location]) -> Option<usize> {
+    // Some of the listed nodes may have a store, and be out of reach. Two peers always found a store together anyway.
+    Some(BTreeSet::from_iter(peers).len()).filter(|listed| *listed > 2)
+}
+
+/// Runs a node whose store is on the log, until it has left the cluster.
+fn run_on_log(options: &Options, mut bind: BindOptions, redis: Option<RedisServer>) -> Result<(), Error> {
+    let stored = options.data.as_deref().map(Stored::open).transpose()?;
+    let stored = stored.unwrap_or_default();
+    let (mut former_members, is_returning) = (stored.former_members(), stored.network().is_some());
+    if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
+        bind.network = Some(id.to_owned());
+    }
+    let node = bind_node(options, &mut bind, is_returning)?;
+    let mut peers = options.node.peers(&node);
+    let cluster_size = options.cluster_size.map(usize::from);
+    let settings = Settings {
+        offer: Offer {
+            replicas: options.replicas.map(usize::from),
+            has_redis: redis.is_some(),
+        },
+        limits: options.limits(usize::MAX),
+        max_collection: options.max_value.unwrap_or(DEFAULT_COLLECTION),
+        cluster_size: cluster_size.unwrap_or(0),
+        founders: cluster_size.or(listed_founders(&peers)).unwrap_or(1),
+        is_forced: options.force_bootstrap,
+    };
+    let store = LogStore::new(node.clone(), settings, stored);
+    cli::end_node_on_signals(&node, || "the other members may lack some of this node's keys".into());
+    if is_returning {
+        former_members.extend(mem::replace(&mut peers, vec![node.location().clone()]));
+        former_members.remove(node.location());
+        node.add_seeds(Vec::from_iter(former_members)).map_err(Error::Io)?;
+    }
     let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);
     match redis {
         Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve)?,
@@ -363,8 +394,8 @@ fn run(
         .redis
         .bind(&mut bind, &options.node.limits, users.as_ref())?;
     cli::fit_to_threads(&mut bind, redis.is_some());
-    if let Some(members) = options.log_members {
-        return run_on_log(options, members.into(), bind, redis);
+    if options.one_log {
+        return run_on_log(options, bind, redis);
     }
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
@@ -389,20 +420,7 @@ fn run(
     if let Some((_, id)) = state.and_then(|state| state.network.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
-    if !is_recovered {
-        options.node.wait_for_route(&mut bind)?;
-    } else if let Err(e) = options.node.choose_route(&mut bind) {
-        // A node with saved state can start anyway, because its directory lists the other members.
-        warn!("{e}");
-    }
-    let node = Node::bind(&bind, SERVICE)?;
-    // The running store would merge into the new one, and serve its empty table until the keys were copied.
-    if options.node.may_reuse_cluster_id() {
-        node.expect_callers();
-    }
-    if !options.node.asks_for_own_cluster() && options.restore_as.is_none() {
-        node.heed_foreign_callers();
-    }
+    let node = bind_node(options, &mut bind, is_recovered)?;
     if let Some(users) = users {
         node.endpoint().restrict_to(users, &bind)?;
     }
@@ -420,9 +438,7 @@ fn run(
         store.set_cluster_size(size.into());
     }
     let mut peers = options.node.peers(&node);
-    // Some of the listed nodes may have a store, and be out of reach. Two peers always found a store together anyway.
-    let listed = BTreeSet::from_iter(&peers).len();
-    if !is_recovered && options.cluster_size.is_none() && listed > 2 {
+    if !is_recovered && options.cluster_size.is_none() && let Some(listed) = listed_founders(&peers) {
         store.found_together(listed);
     }
     if let Some(directory) = directory {

@@ -24,6 +24,7 @@ pub mod limits;
 pub(crate) mod lock_holder;
 pub mod placement;
 pub(crate) mod primary_clocks;
+pub(crate) mod ranges;
 pub(crate) mod request;
 pub(crate) mod rights;
 pub(crate) mod scan;

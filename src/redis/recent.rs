@@ -32,6 +32,10 @@ impl<K: Ord + Copy, V: Clone> Recent<K, V> {
         self.entries.len()
     }
 
+    pub fn values(&self) -> impl Iterator<Item = &V> {
+        self.entries.values().map(|entry| &entry.value)
+    }
+
     pub fn get(&mut self, key: &K) -> Option<V> {
         let entry = self.entries.get_mut(key)?;
         self.clock += 1;

@@ -24,11 +24,13 @@
 //! | part | what it does |
 //! |---|---|
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
-//! | `thrift` | Serves a store on the log over Thrift. It and the next four parts use only `table` and `work_memory`. |
+//! | `thrift` | Serves a store on the log over Thrift. The parts from here to `local` are those of the log. |
 //! | `log_store` | Creates the parts of a store on the log, and connects them. |
-//! | `keys` | Runs the native reads, writes, counters and transactions on the log. |
+//! | `keys`, `moves`, `members` | Run the native requests, move ranges, and connect the log to the consensus. |
 //! | `log` | Puts all writes into one order, and replicates them. |
+//! | `holders` | Reads the keys that other nodes hold. |
 //! | `local` | Holds the frames that this node has committed, and answers reads from them. |
+//! | `node_stats` | Reports what does not depend on the keys. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `bus` | Carries messages between the Redis ports of the members. |
@@ -81,6 +83,7 @@ pub(crate) mod dedup;
 mod directory_claim;
 pub(crate) mod durable;
 mod eviction;
+pub(crate) mod holders;
 mod intents;
 mod keys;
 mod large_values;
@@ -89,6 +92,9 @@ mod lineage;
 pub(crate) mod local;
 pub(crate) mod log;
 pub(crate) mod log_store;
+mod members;
+mod moves;
+mod node_stats;
 mod partitions;
 pub(crate) mod peer_wire;
 pub(crate) mod rebalance;

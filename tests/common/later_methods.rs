@@ -86,6 +86,8 @@ macro_rules! later_store_methods {
             handle_evict(diststore::NodeId, i64) -> i32;
             handle_idle_times(Vec<Vec<u8>>) -> Vec<i64>;
             handle_mark_committed(diststore::NodeId, i64) -> ();
+            handle_open_link() -> ();
+            handle_ask(Vec<u8>) -> Vec<u8>;
         }
     };
 }

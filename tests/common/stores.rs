@@ -26,21 +26,12 @@ pub struct Stores {
     environment: &'static [&'static str],
 }
 
-/// Returns true if every store of this run is on the log. Only the tests that expect no failover can pass then.
+/// Returns true if every store of this run is on the log. Not all tests can pass then.
 pub fn is_run_on_log() -> bool {
     std::env::var_os("TEST_ON_LOG").is_some()
 }
 
-fn log_members(size: usize) -> String {
-    format!("--log-members={size}")
-}
-
-/// Waits until the log of a node has begun.
-pub fn wait_for_log(node: &NodeProcess) {
-    eventually("the log has begun", SOON, || {
-        call(StoreSyncClient::new, &node.location, |node| node.topology()).is_ok()
-    });
-}
+const ONE_LOG: &str = "--one-log";
 
 impl Stores {
     /// Starts `size` nodes with these options, and waits until the store is settled.
@@ -62,20 +53,14 @@ impl Stores {
         stores.fill(size, None, options)
     }
 
-    /// Starts the members of a log, and waits until all serve. The first is the leader.
+    /// Starts the members of a log in the same way. The first is the leader.
     pub fn start_on_log(size: usize, options: &[&str]) -> Stores {
-        Stores::start(size, &[options, &[&log_members(size)]].concat())
+        Stores::start(size, &[options, &[ONE_LOG]].concat())
     }
 
     /// The same with tiny chunks.
     pub fn start_on_log_with_tiny_chunks(size: usize, options: &[&str]) -> Stores {
-        Stores::start_with_tiny_chunks(size, &[options, &[&log_members(size)]].concat())
-    }
-
-    fn has_log(&self) -> bool {
-        self.options
-            .iter()
-            .any(|it| it.starts_with("--log-members"))
+        Stores::start_with_tiny_chunks(size, &[options, &[ONE_LOG]].concat())
     }
 
     fn fill(self, size: usize, zone: Option<usize>, options: &[&str]) -> Stores {
@@ -83,8 +68,8 @@ impl Stores {
             options: options.iter().map(ToString::to_string).collect(),
             ..self
         };
-        if is_run_on_log() && !stores.has_log() {
-            stores.options.push(log_members(size));
+        if is_run_on_log() && !options.contains(&ONE_LOG) {
+            stores.options.push(ONE_LOG.into());
         }
         let port = free_port().to_string();
         stores
@@ -103,12 +88,7 @@ impl Stores {
         for node in &stores.nodes {
             stores.callable.add(node.location.clone());
         }
-        if stores.has_log() {
-            stores.nodes.sort_by_key(|node| node.location.clone());
-            stores.nodes.iter().for_each(wait_for_log);
-        } else {
-            stores.settle();
-        }
+        stores.settle();
         stores
     }
 

@@ -405,6 +405,8 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "evict",
         "idle_times",
         "mark_committed",
+        "open_link",
+        "ask",
         "finish_writes",
         "clear_tombstones",
         "vet",

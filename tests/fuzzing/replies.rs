@@ -169,6 +169,8 @@ impl Replies {
             "vet" => client.vet(0, Default::default(), Vec::new()).map(drop),
             "idle_times" => client.idle_times(Vec::new()).map(drop),
             "mark_committed" => client.mark_committed(Default::default(), 0),
+            "open_link" => client.open_link(),
+            "ask" => client.ask(Vec::new()).map(drop),
             "evict" => client.evict(Default::default(), 0).map(drop),
             "retire" => client.retire(),
             "forget_directories" => client.forget_directories(),

@@ -472,6 +472,8 @@ fn requests() -> Vec<Seed> {
         request("mark_committed", |c| {
             c.mark_committed(Default::default(), 7)
         }),
+        request("open_link", |c| c.open_link()),
+        request("ask", |c| c.ask(key())),
         request("evict", |c| c.evict(Default::default(), 7)),
         request("retire", |c| c.retire()),
         request("forget_directories", |c| c.forget_directories()),
@@ -692,6 +694,8 @@ fn replies() -> Vec<Seed> {
             o.write_i64(7)
         }),
         empty_reply("mark_committed"),
+        empty_reply("open_link"),
+        reply("ask", TType::String, &|o| o.write_bytes(b"answer")),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),
         reply("vet", TType::List, &|o| {

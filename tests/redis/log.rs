@@ -230,7 +230,7 @@ fn a_directory_of_the_log_is_used_by_one_process_and_outlasts_a_kill() {
     for command in commands {
         connect(&node).call(command);
     }
-    let mut rival = NodeProcess::spawn("storeserver", &[&data, "--log-members=1", "--bootstrap"]);
+    let mut rival = NodeProcess::spawn("storeserver", &[&data, "--one-log", "--bootstrap"]);
     assert!(!rival.wait().success());
     node.kill();
     let node = start_on_log(&[&data]);

@@ -42,7 +42,7 @@ use std::io;
 use std::net::TcpStream;
 use std::process::Command;
 
-use common::stores::{is_run_on_log, redis_port as port_of, wait_for_log};
+use common::stores::{is_run_on_log, redis_port as port_of};
 use common::{NodeProcess, SOON, skip};
 use resp::Resp;
 
@@ -59,10 +59,8 @@ fn start(options: &[&str]) -> NodeProcess {
 
 /// Starts a log of one member with a Redis port.
 fn start_on_log(options: &[&str]) -> NodeProcess {
-    let own = ["--bootstrap", "--log-members=1"];
-    let node = NodeProcess::start("storeserver", &[&REDIS, options, &own].concat());
-    wait_for_log(&node);
-    node
+    let own = ["--bootstrap", "--one-log"];
+    NodeProcess::start("storeserver", &[&REDIS, options, &own].concat())
 }
 
 fn connect_to(port: u16) -> io::Result<Resp<TcpStream>> {

@@ -32,6 +32,9 @@ const TOMBSTONE_AGE: Duration = ms(45_000);
 /// Replaces the option `--data` in a scenario that needs the real database instead of rows in memory.
 pub const DATABASE: &str = "--data=database";
 
+/// Runs the store on the log. With `SIMULATION_ON_LOG` set, every node gets this option.
+pub const ONE_LOG: &str = "--one-log";
+
 /// The dialer of the clients in a scenario with TLS.
 pub static DIALER: OnceLock<Dialer> = OnceLock::new();
 
@@ -144,7 +147,10 @@ impl Cluster {
         } else {
             ""
         };
-        let line = format!("storeserver --bind {address} -p 9900 {trust} {options} {more}");
+        let mut line = format!("storeserver --bind {address} -p 9900 {trust} {options} {more}");
+        if std::env::var_os("SIMULATION_ON_LOG").is_some() && !line.contains(ONE_LOG) {
+            line = format!("{line} {ONE_LOG}");
+        }
         info!("starts .{host}: {line}");
         let rows = self.rows.entry(host).or_default().clone();
         rows.disk.reopen(&directory(host));

@@ -41,6 +41,8 @@ fn is_mutated(place: &str) -> bool {
     PLACE.get_or_init(|| std::env::var("SIMULATION_MUTATION").unwrap_or_default()) == place
 }
 """
+# The tests that enumerate the outages of the log's core. They are in the library, and have no seeds.
+CORE_TESTS = "store::log::core::tests"
 
 
 @dataclass(frozen=True)
@@ -57,6 +59,12 @@ class Scenario:
 
 
 @dataclass(frozen=True)
+class Executables:
+    simulator: str
+    library: str
+
+
+@dataclass(frozen=True)
 class Failure:
     seed: int
     message: str
@@ -67,9 +75,11 @@ class NotFound(Exception):
 
 
 def all_scenarios() -> list[str]:
+    modules = {path: f"scenarios::{path.stem}" for path in (ROOT / "tests/simulation/scenarios").glob("*.rs")}
+    modules[ROOT / "src/store/log/core/tests.rs"] = CORE_TESTS
     return sorted(
-        f"scenarios::{path.stem}::{name}"
-        for path in (ROOT / "tests/simulation/scenarios").glob("*.rs")
+        f"{module}::{name}"
+        for path, module in modules.items()
         for name in re.findall(r"^#\[test\]\nfn (\w+)", path.read_text(), re.MULTILINE)
     )
 
@@ -98,8 +108,8 @@ def with_switches(path: Path, scenarios: list[str]) -> tuple[str, list[Mutation]
     return text, mutations[::-1]
 
 
-def build(changed: dict[Path, str]) -> str:
-    """Builds the simulator of a copy with these files. Returns the executable."""
+def build(changed: dict[Path, str]) -> Executables:
+    """Builds the simulator and the library's tests of a copy with these files."""
     library, manifest = ROOT / "src/lib.rs", ROOT / "Cargo.toml"
     changed[library] = "#![allow(unused_parens)]\n" + library.read_text() + SWITCH
     # Cargo names its outputs by a package's features, but not by its path. Without a feature of its own, the
@@ -118,13 +128,14 @@ def build(changed: dict[Path, str]) -> str:
         if not copy.exists() or copy.read_bytes() != content:
             copy.parent.mkdir(parents=True, exist_ok=True)
             copy.write_bytes(content)
-    command = ["cargo", "test", "--no-run", "--locked", "--test=simulation", "--features=mutations"]
+    command = ["cargo", "test", "--no-run", "--locked", "--lib", "--test=simulation", "--features=mutations"]
     # The copy shares the crate's dependencies, which are then not built again.
     command += ["--target-dir", os.path.abspath(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))]
     command += ["--message-format=json-render-diagnostics"]
     built = subprocess.check_output(command, cwd=COPY)
-    executables = (json.loads(line).get("executable") for line in built.splitlines())
-    return str(next(filter(None, executables)))
+    artifacts = (json.loads(line) for line in built.splitlines())
+    paths_by_name = {it["target"]["name"]: it["executable"] for it in artifacts if it.get("executable")}
+    return Executables(paths_by_name["simulation"], paths_by_name["thrifty_p2p"])
 
 
 def check_traps() -> None:
@@ -155,15 +166,19 @@ def first_failure(scenario: Scenario, seed: int | None, place: str) -> Failure |
     run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if run.returncode == TIMED_OUT:
         raise NotFound(f"{scenario.name} did not end within {TIME_LIMIT} s")
+    if scenario.name.startswith(CORE_TESTS):
+        panic = re.search(r"panicked at .*\n(.*)", run.stdout)
+        return Failure(0, panic[1]) if panic else None
     broken = re.search(r"^seed (\d+): BROKEN: (.*)", run.stdout, re.MULTILINE)
     return Failure(int(broken[1]), broken[2]) if broken else None
 
 
-def find(mutation: Mutation, executable: str) -> Failure:
+def find(mutation: Mutation, executables: Executables) -> Failure:
     """Returns the failure of a run that passes without the mutation. Raises `NotFound` if there is none."""
     # Most scenarios fail with every seed, so the other seeds are rarely needed.
     for seed, is_long in [(0, False), (None, False), (None, True)]:
         for name in mutation.scenarios:
+            executable = executables.library if name.startswith(CORE_TESTS) else executables.simulator
             scenario = Scenario(executable, name, is_long)
             if failure := first_failure(scenario, seed, mutation.place):
                 if first_failure(scenario, failure.seed, ""):
@@ -172,7 +187,7 @@ def find(mutation: Mutation, executable: str) -> Failure:
     raise NotFound("no scenario fails")
 
 
-def try_all(mutations: list[Mutation], executable: str) -> list[str]:
+def try_all(mutations: list[Mutation], executables: Executables) -> list[str]:
     """Tries one mutation on each processor at a time, and prints the results. Returns those not found."""
     processors = os.sched_getaffinity(0)
 
@@ -183,7 +198,7 @@ def try_all(mutations: list[Mutation], executable: str) -> list[str]:
     def try_one(mutation: Mutation) -> tuple[str, Failure | NotFound, float]:
         began = time.monotonic()
         try:
-            return mutation.place, find(mutation, executable), time.monotonic() - began
+            return mutation.place, find(mutation, executables), time.monotonic() - began
         except NotFound as reason:
             return mutation.place, reason, time.monotonic() - began
 

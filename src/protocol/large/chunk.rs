@@ -18,7 +18,7 @@ const RECORDS_FOLLOW: u8 = 0;
 const PARTS_FOLLOW: u8 = 1;
 
 /// Asks for the chunk that has `count` records from the position `first` on.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, serde::Serialize, serde::Deserialize)]
 pub(crate) struct ChunkRequest {
     pub first: usize,
     pub count: usize,

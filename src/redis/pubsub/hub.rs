@@ -240,6 +240,15 @@ impl Hub {
         BTreeMap::from_iter(all.map(|inbox| (inbox.client, inbox.clone()))).into_values()
     }
 
+    /// Returns each client with each name that it has subscribed to. Monitors concern only this node.
+    pub fn subscriptions(&self) -> Vec<(i64, Vec<u8>)> {
+        let (subscriptions, mut all) = (self.subscriptions.lock(), Vec::new());
+        for (name, audience) in subscriptions.iter().filter(|(name, _)| ***name != *MONITOR) {
+            all.extend(audience.inboxes.iter().map(|inbox| (inbox.client, name.to_vec())));
+        }
+        all
+    }
+
     /// Adds a subscription, and returns the copy of its name that all subscribers share.
     pub(super) fn add(&self, name: Arc<[u8]>, inbox: &Arc<Inbox>) -> Arc<[u8]> {
         let mut subscriptions = self.subscriptions.lock();

@@ -1,24 +1,26 @@
-//! `TableCatalog`: lists the keys of the leader's table, while no frame is in flight.
+//! `TableCatalog`: lists the keys of the holders' tables for the leader, while no frame is in flight.
 
 use std::cell::{Cell, RefCell};
+use std::time::Duration;
 
 use crate::base::budget::Reservation;
-use crate::protocol::databases::{Database, is_listed};
+use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::pages::Priority;
+use crate::protocol::versions::written_at;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::procedure::{Catalog, KeyList, Keys, RingPage};
 use crate::redis::state::engine::ValueLimits;
 use crate::redis::wire::reply::{OK, Outcome, Reply};
-use crate::store::local::{Databases, Local};
-use crate::store::table::{Listed, Row, Span};
+use crate::store::holders::Listing;
+use crate::store::local::Databases;
+use crate::store::log::Draft;
 
-/// The most keys and bytes of keys in a page.
+/// The most keys in a page.
 const PAGE_KEYS: usize = 50_000;
-const PAGE_BYTES: usize = 1 << 20;
 
 pub(super) struct TableCatalog<'a> {
-    pub local: &'a Local,
+    pub draft: &'a Draft<'a>,
     pub now: i64,
     pub limits: ValueLimits,
     /// The databases that the frame has emptied. A flush adds to them.
@@ -29,36 +31,25 @@ pub(super) struct TableCatalog<'a> {
 }
 
 impl TableCatalog<'_> {
-    /// Returns the bytes that a row adds to a listing of `prefix`, if it belongs there.
-    fn select(&self, row: &Row<'_>, prefix: &[u8]) -> Option<usize> {
-        let key = row.key().bytes;
-        (is_listed(key, prefix) && !self.flushed.get().has_key(key)).then_some(key.len())
-    }
-
-    fn unexpired(&self, entries: Vec<(Vec<u8>, Listed)>) -> KeyList {
-        let mut keys = Vec::with_capacity(entries.len());
-        for (key, listed) in entries {
-            if listed.has_expired(self.now) {
-                self.expired.borrow_mut().push(key);
+    /// Returns keys with a prefix from `first` on, in the order of the ring if it has a `point`, and else of the bytes.
+    fn page(&self, prefix: &[u8], (point, first): (Option<u32>, &[u8]), limit: usize) -> Result<RingPage, Reply> {
+        let page = self.draft.list(&Listing {
+            prefix: prefix.to_vec().into(),
+            first: first.to_vec().into(),
+            point,
+            limit: limit.min(PAGE_KEYS),
+        })?;
+        let (mut keys, next) = (Vec::with_capacity(page.keys.len()), page.next.map(|it| it.into_vec()));
+        for (key, expiry) in page.keys {
+            if self.flushed.get().has_key(&key) {
+                continue;
+            } else if expiry.is_some_and(|date| date <= self.now) {
+                self.expired.borrow_mut().push(key.into_vec());
             } else {
-                keys.push(key);
+                keys.push(key.into_vec());
             }
         }
-        keys
-    }
-
-    /// Returns the keys with a prefix from `first` on in byte order, and the first key that the page does not cover.
-    fn sorted(&self, prefix: &[u8], first: &[u8], limit: usize) -> (KeyList, Option<Vec<u8>>) {
-        let (span, table) = (
-            Span {
-                prefix,
-                first,
-                limit: None,
-            },
-            &self.local.table,
-        );
-        let page = table.sorted_page(span, (limit, PAGE_BYTES), |row| self.select(row, prefix));
-        (self.unexpired(page.entries), page.next)
+        Ok(RingPage { keys, next })
     }
 }
 
@@ -71,28 +62,26 @@ impl Catalog for TableCatalog<'_> {
     ) -> Result<(), Reply> {
         let mut next = Some(Vec::new());
         while let Some(first) = next {
-            let keys;
-            (keys, next) = self.sorted(prefix, &first, PAGE_KEYS);
-            visit(keys)?;
+            let page = self.page(prefix, (None, &first), PAGE_KEYS)?;
+            next = page.next;
+            visit(page.keys)?;
         }
         Ok(())
     }
 
     fn list_if_few(&self, prefix: &[u8], limit: usize) -> Result<Option<KeyList>, Reply> {
-        let (keys, next) = self.sorted(prefix, b"", limit);
+        let RingPage { keys, next } = self.page(prefix, (None, b""), limit)?;
         Ok(next.is_none().then_some(keys))
     }
 
     fn list_from(&self, first: Key<'_>, prefix: &[u8], limit: usize) -> Result<RingPage, Reply> {
-        let (sizes, table) = ((limit.min(PAGE_KEYS), PAGE_BYTES), &self.local.table);
-        let (page, next) = table.page_from(first, sizes, |row| self.select(row, prefix));
-        let keys = self.unexpired(page.entries);
-        Ok(RingPage { keys, next })
+        self.page(prefix, (Some(first.point), first.bytes), limit)
     }
 
     fn of_type(&self, mut keys: KeyList, wanted: &str, _: Reservation) -> Result<KeyList, Reply> {
+        self.draft.prefetch(|| keys.iter().collect());
         keys.retain(|key| {
-            let entry = self.local.table.read(Key::new(key));
+            let entry = self.draft.get(Key::new(key));
             KeyState::new(entry, self.now, self.limits).type_name() == wanted
         });
         Ok(keys)
@@ -102,13 +91,19 @@ impl Catalog for TableCatalog<'_> {
         if self.flushed.get().has(database) {
             return Ok(0);
         }
-        Ok(self.local.count()[database.number()].keys)
+        Ok(self.draft.count()?[database.number()].keys)
     }
 
     fn idle_time(&self, key: &[u8]) -> Outcome {
-        let time = self.local.table.idle_time(Key::new(key), self.now);
+        let (key, table) = (Key::new(key), &self.draft.local.table);
+        let time = if self.draft.epoch().held.contains(key.point) {
+            table.idle_time(key, self.now)
+        } else {
+            let entry = self.draft.get(key).filter(|it| !it.has_expired(self.now));
+            entry.map(|it| Duration::from_millis((self.now - written_at(it.version)) as u64))
+        };
         Ok(match time {
-            Some(time) if !self.flushed.get().has_key(key) => Reply::Integer(time.as_secs() as i64),
+            Some(time) if !self.flushed.get().has_key(key.bytes) => Reply::Integer(time.as_secs() as i64),
             _ => Reply::Nil,
         })
     }

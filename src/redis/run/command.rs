@@ -11,7 +11,7 @@ use crate::auth::Principal;
 use crate::base::encoding::encode;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::definition::{Caller, Command, Context, Handler};
+use crate::redis::commands::definition::{Caller, Command, Context, Handler, declared_keys};
 use crate::redis::commands::key_state::Undo;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::pubsub::names::Kind;
@@ -28,6 +28,17 @@ impl Call<'_> {
 
     pub(super) fn arguments(&self) -> &[&[u8]] {
         &self.words.0[1..]
+    }
+
+    /// Returns the stored form of the keys that the command names.
+    pub(super) fn keys(&self) -> Vec<KeyBytes> {
+        let (command, arguments) = (self.command(), self.arguments());
+        let names = match command.handler {
+            Handler::Script(_) => declared_keys(arguments).unwrap_or_default().to_vec(),
+            _ if command.check(arguments).is_ok() => command.keys(arguments),
+            _ => Vec::new(),
+        };
+        names.into_iter().filter_map(|name| self.database.stored(name)).collect()
     }
 }
 

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use super::command::{self, Timed};
+use super::greeting::Greeting;
 use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Unblocked};
-use super::waiters::{Waiter, Waiters};
+use super::waiters::{Ticket, Waiter, Waiters};
 use super::watches::Watches;
 use super::workspace::{Source, Workspace};
 use crate::base::encoding::{append, decode, encode, take, values};
@@ -19,8 +20,8 @@ use crate::redis::pubsub::directory::ClientId;
 use crate::redis::state::service::Service;
 use crate::redis::state::waiters::Demand;
 use crate::redis::wire::reply::{Reply, Resp, strings_in};
-use crate::store::local::Databases;
-use crate::store::log::{Draft, Log, Port, Received};
+use crate::store::local::{Databases, Index};
+use crate::store::log::{Body, Draft, Language, Log, Port, Received, Seat};
 use crate::sys::{Instant, Mutex};
 
 /// A frame ends with the step that brings its replies to this many bytes, because a short pipeline can ask for
@@ -77,10 +78,12 @@ impl LogPort {
 
 impl Port for LogPort {
     fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize {
+        draft.prefetch(|| requests.iter().flat_map(keys_to_read).collect());
         let source = Source::Frame(draft);
         let mut frame = FrameRun {
             workspace: Workspace::new(&self.service, draft.local, source, draft.time),
             observers: &mut self.observers.lock(),
+            index: draft.index(),
             flushed: Databases::NONE,
             scratch: Vec::new(),
             room: MAX_REPLIES,
@@ -92,13 +95,19 @@ impl Port for LogPort {
         // Native clients may have changed keys since the last frame.
         frame.serve_waiters();
         let answer = |received| (frame.room > 0).then(|| frame.answer(received));
-        let replies = Vec::from_iter(requests.iter().map_while(answer));
+        let run = || Vec::from_iter(requests.iter().map_while(answer));
+        let (replies, script_changes) = self.service.scripts.recording(run);
         let count = replies.len();
         self.keys_of_last_frame
             .store(frame.workspace.len(), Relaxed);
         frame.workspace.into_effects().write_to(draft);
         for (received, reply) in requests.iter().zip(replies) {
             draft.reply(received, reply);
+        }
+        for change in script_changes {
+            let message = encode(&Message::Scripts(change));
+            let followers = draft.epoch().seats_from_own().skip(1).collect::<Vec<_>>();
+            followers.into_iter().for_each(|seat| draft.send(seat, message.clone()));
         }
         count
     }
@@ -117,14 +126,46 @@ impl Port for LogPort {
                     result.put_back(&self.log);
                 }
             }
+            Message::Waiting { sender, .. } => self.service.blocked.register(sender.client, Some(message)),
+            Message::Cancelled(client) => self.service.blocked.register(client, None),
+            Message::Scripts(change) => self.service.scripts.apply(&change),
         }
     }
+
+    fn greeting(&self) -> Body {
+        Greeting::of(&self.service)
+    }
+
+    fn reset(&self) {
+        *self.observers.lock() = Observers::default();
+        self.service.directory.clear();
+    }
+}
+
+/// Returns the stored keys that a request names, apart from those that it only overwrites.
+fn keys_to_read(received: &Received) -> Vec<KeyBytes> {
+    let (mut steps, mut keys) = (&received.request.body[..], Vec::new());
+    if received.request.language != Language::Redis {
+        return keys;
+    }
+    take::<Sender>(&mut steps).expect("the origin has encoded this request");
+    for step in values(steps) {
+        match step {
+            Step::Command(call) if call.command().name == "set" && call.arguments().len() == 2 => (),
+            Step::Command(call) | Step::Block(call) => keys.extend(call.keys()),
+            Step::Exec { calls, .. } => keys.extend(calls.iter().flat_map(Call::keys)),
+            Step::Watch { keys: watched, .. } => keys.extend(watched.0.into_iter().map(KeyBytes::from)),
+            _ => (),
+        }
+    }
+    keys
 }
 
 /// The requests of one frame.
 struct FrameRun<'a> {
     workspace: Workspace<'a>,
     observers: &'a mut Observers,
+    index: Index,
     /// The flushes that the observers have been told about.
     flushed: Databases,
     /// Holds a reply while it is encoded.
@@ -137,6 +178,10 @@ struct FrameRun<'a> {
 impl FrameRun<'_> {
     fn answer(&mut self, received: &Received) -> Vec<u8> {
         let mut steps = &received.request.body[..];
+        if received.request.language == Language::Greeting {
+            self.greet(received.origin, decode(steps).expect("the origin has encoded its greeting"));
+            return Vec::new();
+        }
         let sender: Sender = take(&mut steps).expect("the origin has encoded this request");
         let (client, mut answers) = ((received.origin, sender.client), Vec::with_capacity(128));
         for step in values(steps) {
@@ -152,6 +197,23 @@ impl FrameRun<'_> {
         let lookups = mem::take(&mut self.workspace.lookups);
         append(&Answer::Lookups(lookups), &mut answers);
         answers
+    }
+
+    fn greet(&mut self, origin: Seat, greeting: Greeting) {
+        let service = self.workspace.service;
+        for (client, name) in greeting.subscriptions {
+            service.directory.add_name((origin, client), name.into_vec());
+        }
+        for message in &greeting.waiters {
+            if let Ok(Message::Waiting { sender, ticket, call }) = decode(message) {
+                self.block(&call, (origin, sender.client), sender, ticket);
+                self.end_request();
+            }
+        }
+        if greeting.scripts < service.scripts.len() {
+            let changes = service.scripts.as_changes().into_iter();
+            self.workspace.messages.extend(changes.map(|it| (origin, encode(&Message::Scripts(it)))));
+        }
     }
 
     fn run_step(
@@ -185,8 +247,14 @@ impl FrameRun<'_> {
                     self.observers.watches.add(client, key);
                 }
             }
-            Step::Block(call) => self.block(&call, client, sender),
-            Step::Cancel => _ = self.observers.waiters.remove(client),
+            Step::Block(call) => {
+                let ticket = self.observers.waiters.next_ticket(self.index);
+                self.block(&call, client, sender, ticket);
+            }
+            Step::Cancel => {
+                self.observers.waiters.remove(client);
+                self.workspace.messages.push((client.0, encode(&Message::Cancelled(client.1))));
+            }
             Step::PutBack(call, reply) => self.put_back(&call, reply),
             Step::Subscribe(kind, texts) => directory.add(client, kind, &texts.0),
             Step::Unsubscribe(kind, texts) => directory.remove(client, kind, &texts.0),
@@ -243,7 +311,7 @@ impl FrameRun<'_> {
     }
 
     fn delete_expired<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
-        // Opening a key is enough, and cannot fail at the leader.
+        // Opening a key is enough. If its range is closed, the key does not change either.
         keys.for_each(|key| _ = self.workspace.peek(key));
         self.end_request();
     }
@@ -261,7 +329,7 @@ impl FrameRun<'_> {
         Ok(planned.expect("the origin has found that the command may block"))
     }
 
-    fn block(&mut self, call: &Call<'_>, client: ClientId, sender: Sender) {
+    fn block(&mut self, call: &Call<'_>, client: ClientId, sender: Sender, ticket: Ticket) {
         let (operation, wait) = match self.plan_wait(call) {
             Ok(planned) => planned,
             Err(error) => return self.unblock(client, sender, error, None),
@@ -274,7 +342,9 @@ impl FrameRun<'_> {
         // The first attempt may have changed a key, as `XREADGROUP` does, and that must not wake this waiter.
         self.end_request();
         wait.repeat();
-        self.observers.waiters.add(Waiter {
+        let waiting = Message::Waiting { sender, ticket, call: call.clone() };
+        self.workspace.messages.push((client.0, encode(&waiting)));
+        self.observers.waiters.add(ticket, Waiter {
             client,
             sender,
             call: encode(call),

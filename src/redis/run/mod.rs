@@ -12,10 +12,12 @@
 //! | `script` | Runs a script, and the commands that it calls. |
 //! | `workspace` | Holds the keys that commands have opened, and can undo their changes. |
 //! | `catalog` | Lists the keys for `SCAN` and its relatives. |
+//! | `greeting` | Tells a new leader about the waiters and subscribers of an origin. |
 //! | `steps` | Defines what the origin and the leader tell each other. |
 
 mod catalog;
 mod command;
+mod greeting;
 pub(super) mod leader;
 pub(super) mod read;
 mod script;

@@ -13,6 +13,7 @@ use crate::base::encoding::{append, encode};
 use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::redis::pubsub::names::Kind;
+use crate::redis::scripts::cache::ScriptChange;
 use crate::redis::wire::reply::{Reply, Resp};
 use crate::store::log::{Language, Log, Patience};
 
@@ -112,6 +113,12 @@ pub(crate) enum Message<'a> {
         payload: &'a [u8],
     },
     Unblocked(#[serde(borrow)] Unblocked<'a>),
+    /// A command has begun to wait. The origin keeps this message for the next leader.
+    Waiting { sender: Sender, ticket: u64, call: Call<'a> },
+    /// The command of this client waits no longer.
+    Cancelled(i64),
+    /// Every member has the scripts, because it may be the next leader.
+    Scripts(ScriptChange),
 }
 
 /// The result of a blocking command.

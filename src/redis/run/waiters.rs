@@ -12,9 +12,13 @@ use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::wait::Wait;
 use crate::redis::pubsub::directory::ClientId;
 use crate::redis::state::waiters::Demand;
+use crate::store::local::Index;
 
-/// A waiter's place in all queues.
+/// A waiter's place in all queues. It begins with the index of the frame, so it keeps its meaning for the next leader.
 pub(super) type Ticket = u64;
+
+/// The bits of a ticket that count the waiters of one frame.
+const WITHIN_FRAME: u32 = 16;
 
 pub(super) struct Waiter {
     pub client: ClientId,
@@ -42,10 +46,18 @@ impl Waiters {
         self.all.is_empty()
     }
 
-    pub fn add(&mut self, waiter: Waiter) {
+    /// Returns the ticket for a command that begins to wait in this frame.
+    pub fn next_ticket(&self, frame: Index) -> Ticket {
+        self.next_ticket.max(frame << WITHIN_FRAME)
+    }
+
+    pub fn add(&mut self, mut ticket: Ticket, waiter: Waiter) {
         self.remove(waiter.client);
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
+        // A member that has been away may bring a ticket that has been given out again.
+        while self.all.contains_key(&ticket) {
+            ticket += 1;
+        }
+        self.next_ticket = self.next_ticket.max(ticket + 1);
         for key in &waiter.wait.keys {
             let queues = self.queues.entry(key.clone()).or_default();
             let queue = queues.entry(waiter.wait.demand.clone()).or_default();

@@ -217,7 +217,7 @@ impl<'a> Workspace<'a> {
         }
         let placed = Key::new(key);
         let entry = match self.source {
-            Source::Frame(draft) => draft.get(placed),
+            Source::Frame(draft) => draft.check_open(placed).map(|()| draft.get(placed))?,
             Source::Table(read) => read.get(placed).map_err(|obstacle| {
                 self.obstacle = Some(obstacle);
                 INTERRUPTED
@@ -242,6 +242,7 @@ impl<'a> Workspace<'a> {
             && self.savepoints.is_empty()
             && let Ok(()) = self.local.limits.check_sizes(key.len(), put.value.len())
             && self.position_of(key).is_none()
+            && self.draft().epoch().closed.is_empty()
         {
             self.add_slot(Key::new(key), true, None);
         }
@@ -361,7 +362,7 @@ impl Keys for Workspace<'_> {
         // The table and the workspace then show all keys, without a search through the tail.
         self.draft().wait_for_tail()?;
         let catalog = TableCatalog {
-            local: self.local,
+            draft: self.draft(),
             now: self.now,
             limits: self.limits,
             flushed: Cell::new(self.flushed),

@@ -4,6 +4,9 @@ use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
 use super::lua::{Script, Sha, sha_of};
 use crate::redis::recent::Recent;
 use crate::redis::wire::reply::Reply;
@@ -13,7 +16,7 @@ use crate::sys::Mutex;
 const MAX_BYTES: usize = 16 * 1024 * 1024;
 
 /// How a script has arrived. A client that builds a new text for each `EVAL` must not push out the loaded scripts.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Origin {
     Load,
     Eval,
@@ -25,9 +28,16 @@ pub(crate) struct Cached {
     pub has_published: AtomicBool,
 }
 
-/// The lock is held only to add or find a script.
+/// What the leader of the log has done to its cache.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) enum ScriptChange {
+    Added(ByteBuf, Origin),
+    Flushed,
+}
+
+/// The locks are held only to add or find a script or a change. Changes are recorded only while there is a list.
 #[derive(Default)]
-pub(crate) struct ScriptCache(Mutex<Scripts>);
+pub(crate) struct ScriptCache(Mutex<Scripts>, Mutex<Option<Vec<ScriptChange>>>);
 
 struct Scripts {
     loaded: Recent<Sha, Arc<Cached>>,
@@ -75,6 +85,7 @@ impl ScriptCache {
                 has_published: AtomicBool::new(false),
             }),
         };
+        self.record(|| ScriptChange::Added(source.to_vec().into(), origin));
         let mut scripts = self.0.lock();
         scripts.evaluated.remove(&sha);
         match origin {
@@ -86,6 +97,37 @@ impl ScriptCache {
 
     /// Forgets all scripts, and returns their number.
     pub fn flush(&self) -> usize {
+        self.record(|| ScriptChange::Flushed);
         mem::take(&mut *self.0.lock()).len()
+    }
+
+    /// Calls `run`, and also returns the changes that it has made.
+    pub fn recording<T>(&self, run: impl FnOnce() -> T) -> (T, Vec<ScriptChange>) {
+        *self.1.lock() = Some(Vec::new());
+        let result = run();
+        (result, self.1.lock().take().unwrap_or_default())
+    }
+
+    /// Returns the changes that turn any cache into this one.
+    pub fn as_changes(&self) -> Vec<ScriptChange> {
+        let (scripts, mut changes) = (self.0.lock(), vec![ScriptChange::Flushed]);
+        for (origin, cached) in [(Origin::Load, &scripts.loaded), (Origin::Eval, &scripts.evaluated)] {
+            changes.extend(cached.values().map(|it| ScriptChange::Added(it.script.source.to_vec().into(), origin)));
+        }
+        changes
+    }
+
+    pub fn apply(&self, change: &ScriptChange) {
+        match change {
+            // The leader has accepted the same text.
+            ScriptChange::Added(source, origin) => _ = self.add(source, *origin),
+            ScriptChange::Flushed => _ = self.flush(),
+        }
+    }
+
+    fn record(&self, change: impl FnOnce() -> ScriptChange) {
+        if let Some(changes) = &mut *self.1.lock() {
+            changes.push(change());
+        }
     }
 }

@@ -16,9 +16,16 @@ pub(crate) struct News {
     pub unblock: Option<Reply>,
 }
 
+struct Blocked {
+    news: News,
+    waker: Waker,
+    /// The leader's last word that the command is waiting, for as long as it does.
+    registration: Option<Vec<u8>>,
+}
+
 /// The clients by their ids. The lock is held only to add or take news.
 #[derive(Default)]
-pub(crate) struct BlockedClients(Mutex<BTreeMap<i64, (News, Waker)>>);
+pub(crate) struct BlockedClients(Mutex<BTreeMap<i64, Blocked>>);
 
 impl BlockedClients {
     pub fn count(&self) -> usize {
@@ -26,23 +33,36 @@ impl BlockedClients {
     }
 
     pub fn add(&self, client: i64, waker: Waker) {
-        self.0.lock().insert(client, (News::default(), waker));
+        let (news, registration) = Default::default();
+        self.0.lock().insert(client, Blocked { news, waker, registration });
+    }
+
+    /// Records that the leader has begun or ceased to keep a client's command.
+    pub fn register(&self, client: i64, registration: Option<&[u8]>) {
+        if let Some(blocked) = self.0.lock().get_mut(&client) {
+            blocked.registration = registration.map(Vec::from);
+        }
+    }
+
+    pub fn registrations(&self) -> Vec<Vec<u8>> {
+        self.0.lock().values().filter_map(|it| it.registration.clone()).collect()
     }
 
     /// Returns the news that the client has not taken.
     pub fn remove(&self, client: i64) -> News {
         let removed = self.0.lock().remove(&client);
-        removed.map(|(news, _)| news).unwrap_or_default()
+        removed.map(|it| it.news).unwrap_or_default()
     }
 
     pub fn take(&self, client: i64) -> News {
         let mut clients = self.0.lock();
-        let news = clients.get_mut(&client).map(|(news, _)| news);
+        let news = clients.get_mut(&client).map(|it| &mut it.news);
         news.map(mem::take).unwrap_or_default()
     }
 
     /// Passes on the result of a command. Returns false if its client has left.
     pub fn deliver(&self, client: i64, message: &[u8]) -> bool {
+        self.register(client, None);
         self.tell(client, |news| news.result = Some(message.to_vec()))
     }
 
@@ -53,7 +73,7 @@ impl BlockedClients {
 
     fn tell(&self, client: i64, add: impl FnOnce(&mut News)) -> bool {
         let mut clients = self.0.lock();
-        let Some((news, waker)) = clients.get_mut(&client) else {
+        let Some(Blocked { news, waker, .. }) = clients.get_mut(&client) else {
             return false;
         };
         add(news);

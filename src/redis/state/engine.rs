@@ -1,6 +1,6 @@
 //! `Engine`: the store behind the port, which replicates either each key by itself or all writes in one log.
 
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::max_stored;
@@ -99,7 +99,7 @@ impl Engine {
     pub fn serves_clients(&self) -> bool {
         match self {
             Engine::PerKey(store) => store.serves_clients(),
-            Engine::Log(store) => store.local().check_serving().is_ok(),
+            Engine::Log(store) => store.serves_clients(),
         }
     }
 
@@ -107,7 +107,7 @@ impl Engine {
     pub fn live_replicas(&self) -> usize {
         match self {
             Engine::PerKey(store) => store.live_replicas(),
-            Engine::Log(store) => store.log.size,
+            Engine::Log(store) => store.live_replicas(),
         }
     }
 
@@ -134,7 +134,8 @@ impl Engine {
                 let local = store.local();
                 local.check_serving()?;
                 local.wait_until_applied(local.read().arrived, deadline)?;
-                Ok(local.count())
+                let epoch = local.epoch().ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
+                store.log.holders.count((&epoch, local.applied()))
             }
         }
     }

@@ -7,12 +7,13 @@
 //!
 //! Calls and replies alternate, so only one thread at a time uses a connection. The lock on the TLS
 //! state only lets the reader and the writer share that state, and is never contended. Another thread
-//! can end the connection by shutting down the TCP stream, which needs no lock.
+//! can end the connection by shutting down the TCP stream, which needs no lock. A link of the log reads and writes at
+//! once, so it uses [`Incoming`] and [`TlsStream::encrypt`], which hold the lock during no system call.
 //!
 //! Dropping the stream sends a close alert. The lack of the peer's alert is safe to ignore, because the encoding of a
 //! Thrift message shows whether it is complete.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,6 +106,49 @@ impl TlsStream {
             tls.write_tls(&mut tcp)?;
         }
         Ok(())
+    }
+
+    /// Replaces `bytes` with their records, which the caller must send before any others.
+    pub(crate) fn encrypt(&self, bytes: &mut Vec<u8>) -> io::Result<()> {
+        let plain = std::mem::take(bytes);
+        let mut rest = &plain[..];
+        while !rest.is_empty() {
+            let mut tls = self.tls.lock();
+            rest = &rest[tls.writer().write(rest)?..];
+            while tls.wants_write() {
+                tls.write_tls(bytes)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Decrypts the records that it reads from `R`.
+pub(crate) struct Incoming<R> {
+    stream: Arc<TlsStream>,
+    records: BufReader<R>,
+}
+
+impl<R: Read> Incoming<R> {
+    pub fn new(stream: Arc<TlsStream>, records: R) -> Incoming<R> {
+        let records = BufReader::with_capacity(64 << 10, records);
+        Incoming { stream, records }
+    }
+}
+
+impl<R: Read> Read for Incoming<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match self.stream.tls.lock().reader().read(buffer) {
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => (),
+                read => return read,
+            }
+            let mut records = self.records.fill_buf()?;
+            let mut tls = self.stream.tls.lock();
+            let taken = tls.read_tls(&mut records)?;
+            tls.process_new_packets().map_err(io::Error::other)?;
+            self.records.consume(taken);
+        }
     }
 }
 

@@ -12,6 +12,8 @@ use crate::sys::Instant;
 pub struct Agreement {
     /// Time zero of the consensus clock, on which leases are measured.
     started: Instant,
+    /// The milliseconds that this clock advances in a real one.
+    pub(super) speed: u32,
     status: ArcSwapOption<LeaseStatus>,
 }
 
@@ -19,12 +21,22 @@ impl Default for Agreement {
     fn default() -> Agreement {
         Agreement {
             started: Instant::now(),
+            speed: 1,
             status: ArcSwapOption::empty(),
         }
     }
 }
 
 impl Agreement {
+    /// Returns the agreement of a store on the log. A failed node stalls all of its writes, so the clock runs twice as
+    /// fast, which halves the lease and all other times of the consensus.
+    pub fn for_log() -> Agreement {
+        Agreement {
+            speed: 2,
+            ..Agreement::default()
+        }
+    }
+
     /// Returns the current configuration and lease, or `None` while consensus is not in use. Never blocks.
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
         self.status.load_full()
@@ -42,7 +54,7 @@ impl Agreement {
 
     /// Returns the time on the consensus clock, in milliseconds.
     pub(super) fn now(&self) -> u64 {
-        self.started.elapsed().as_millis() as u64
+        (self.started.elapsed() * self.speed).as_millis() as u64
     }
 
     /// Publishes a new lease status and returns the previous status.

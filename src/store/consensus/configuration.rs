@@ -1,7 +1,11 @@
 //! `Configuration`: the voting members of one epoch, and the rule for which sets of them form a quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
+use super::layout::Layout;
 use crate::protocol::placement::ProcessId;
 
 /// The limit on the number of members, and also on the number of absent members. It is far above the dozens
@@ -27,7 +31,7 @@ pub struct VotingMember {
 }
 
 /// Identifies and orders configurations. A node adopts the configuration with the highest id that it receives.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConfigurationId {
     /// The number of the era. When consensus starts, the number is taken from the cluster time. It grows by one
     /// when an operator declares a majority of the voters gone.
@@ -76,6 +80,8 @@ pub struct Configuration {
     /// A lower bound on the number of members in each placement since the store last settled. It is 0 if the
     /// configuration has passed through a release that lacks this field.
     pub smallest_placement: usize,
+    /// Who leads the log, and who holds which keys. None unless the store is on the log.
+    pub layout: Option<Arc<Layout>>,
 }
 
 impl VotingMember {
@@ -100,6 +106,11 @@ impl Configuration {
         self.members.iter().find(|member| member.voter == voter)
     }
 
+    /// Returns the position of `node` among the members, if it is one.
+    pub(crate) fn seat_of(&self, node: &ProcessId) -> Option<usize> {
+        self.members.iter().position(|member| member.node == *node)
+    }
+
     /// Returns true if `node` is a member. An earlier or later process at the same address does not count.
     pub fn contains(&self, node: &ProcessId) -> bool {
         self.members.iter().any(|member| member.node == *node)
@@ -117,7 +128,7 @@ impl Configuration {
     }
 
     /// Returns the voters, followed by the absent members (removed members that may return).
-    pub(super) fn known(&self) -> impl Iterator<Item = &VotingMember> {
+    pub(crate) fn known(&self) -> impl Iterator<Item = &VotingMember> {
         self.voters().chain(&self.absent)
     }
 

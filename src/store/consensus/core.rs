@@ -4,17 +4,22 @@
 //! this node's clock. This file has the state and the outputs. `inputs` handles ticks and messages,
 //! and `epoch` chooses the next configuration. `hubs` saves calls during a decision, and `relay` saves calls while
 //! there is nothing to decide. `confirmation` recognizes a saved configuration that is no longer in force.
+//! `succession` founds a store on the log, and plans its next epoch.
 
 mod confirmation;
 mod epoch;
 mod hubs;
 mod inputs;
 mod relay;
+mod succession;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use self::relay::Rest;
+use super::barrier::Obstacle;
 use super::configuration::{Configuration, ExitStatus, ExitStatuses, Voter, VotingMember};
+use super::layout::Claim;
 use super::leases::Leases;
 use super::paxos::{Ballot, PaxosState};
 use super::peer_reports::{
@@ -64,6 +69,9 @@ pub struct Core {
     is_confirmed: bool,
     /// How long a member must be silent before this node wants it removed.
     tolerated_silence: u64,
+    /// What this node's log has. None unless the node is on the log.
+    claim: Option<Arc<Claim>>,
+    obstacle: Option<Obstacle>,
 }
 
 impl Core {
@@ -109,6 +117,8 @@ impl Core {
             is_exiting: false,
             is_confirmed: false,
             tolerated_silence: SILENCE_MS,
+            claim: None,
+            obstacle: None,
         };
         core.set_generation(generation);
         core
@@ -209,6 +219,9 @@ impl Core {
             awaited,
             is_needed: key_holders.any(|member| member.voter == self.me.voter),
             is_steady: self.is_steady(now),
+            voter: self.me.voter,
+            has_promised: self.paxos.promised.round > 0,
+            obstacle: self.obstacle.clone(),
         })
     }
 
@@ -278,6 +291,7 @@ impl Core {
             is_out_of_service: self.view.is_out_of_service,
             holds_store: self.configuration.is_dormant() && self.view.holds_store,
             cluster_size: self.view.cluster_size,
+            claim: self.claim.clone(),
         }
     }
 

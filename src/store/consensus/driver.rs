@@ -18,6 +18,7 @@ use super::agreement::Agreement;
 use super::configuration::{Configuration, ConfigurationId};
 use super::core::Core;
 use super::file::PromiseFile;
+use super::layout::Claim;
 use super::peer_reports::SILENCE_MS;
 use super::report::Report;
 use super::state::{LeaseStatus, LocalView, Promises};
@@ -60,13 +61,17 @@ const PARALLEL: usize = 32;
 pub trait Host: Send + Sync {
     /// Returns what gossip and the store currently know, or `None` while this node belongs to a second store.
     fn local_view(&self) -> Option<LocalView>;
+    /// Returns what this node's log has, if it is on the log. It is called under a lock, and must not block.
+    fn claim(&self) -> Option<Arc<Claim>> {
+        None
+    }
     /// Fails if the node at `peer` belongs to a store that this node must not join. May block for one call.
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
     /// Returns true if `peer` may run a store that was founded apart from this node's. May block for one call.
     fn is_rival(&self, peer: &Location) -> bool;
     /// Records that the unreachable member at `location` will never return. Returns false if there is none.
     fn declare_gone(&self, location: &Location) -> bool;
-    /// Called after the configuration or the list of awaited members has changed.
+    /// Called after the configuration, the list of awaited members or the state of a barrier has changed.
     fn on_change(&self);
     /// Called when the node cannot take part in the consensus any more, for example because a save has failed.
     fn fail(&self, why: Error);
@@ -248,7 +253,7 @@ impl Consensus {
                         }
                     }
                 }
-                self.stopped.wait_for(TICK);
+                self.stopped.wait_for(TICK / self.agreement.speed);
             }
             // Wake the callers that are waiting for their next call, so that they notice the stop. The lock
             // ensures that no caller is between its check of `stopped` and its wait.
@@ -274,6 +279,11 @@ impl Consensus {
                 self.host.declare_gone(location);
             }
         }
+    }
+
+    /// Acts at once on a change of the host's claim. Blocks while promises are saved.
+    pub fn advance(&self) {
+        self.step(|core, now| core.advance(now, random_bits() as u64));
     }
 
     /// Makes this node leave the cluster for good: it hands over its keys, gives up its vote and exits. An error says
@@ -360,7 +370,7 @@ impl Consensus {
             let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
             let can_wait = |state: &mut State| self.can_wait(state, to);
             let is_quiet = |state: &mut State| is_idle(state) || can_wait(state);
-            let left_of = |interval: Duration| interval.saturating_sub(called_at.elapsed());
+            let left_of = |interval: Duration| (interval / self.agreement.speed).saturating_sub(called_at.elapsed());
             self.changed
                 .wait_while_for(&mut state, is_quiet, left_of(INTERVAL));
             self.changed
@@ -413,6 +423,7 @@ impl Consensus {
         let (state, now) = (&mut *guard, self.agreement.now());
         let core = state.core.as_mut()?;
         let voter = core.voter();
+        core.set_claim(self.host.claim());
         let decided = decide(core, now);
         if core.voter() != voter {
             warn!(
@@ -484,7 +495,9 @@ impl Consensus {
             );
         }
         let (awaited_before, awaited) = (awaited_members(before), awaited_members(after));
-        if awaited_before != awaited {
+        let barrier_of = |it: &LeaseStatus| (it.has_promised, it.obstacle.clone(), it.me.clone());
+        let is_on_log = after.is_some_and(|it| it.configuration.layout.is_some());
+        if awaited_before != awaited || (is_on_log && before.map(barrier_of) != after.map(barrier_of)) {
             self.host.on_change();
         }
         if awaited_before.is_empty() && !awaited.is_empty() {

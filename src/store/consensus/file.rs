@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use log::warn;
 
-use super::configuration::Voter;
+use super::configuration::{Configuration, Voter};
 use super::state::Promises;
 use super::wire::{from_promises, to_promises};
 use crate::base::error::Error;
@@ -80,6 +80,12 @@ impl PromiseFile {
     /// Returns the id under which the node has voted in the cluster named `network`, if it has.
     pub(crate) fn voter(&self, network: &str) -> Option<Voter> {
         Some(self.promises(network)?.voter)
+    }
+
+    /// Returns the name of the cluster in which the promises were made, and its last known configuration.
+    pub(crate) fn cluster(&self) -> Option<(&str, &Configuration)> {
+        let (promises, network) = self.saved.as_ref()?;
+        Some((network, &promises.configuration))
     }
 
     pub(crate) fn has_cluster_size(&self) -> bool {

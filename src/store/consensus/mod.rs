@@ -98,6 +98,12 @@
 //! starts once the store has finished rebalancing and all of its nodes send reports. Those nodes form the first
 //! configuration of a new era.
 //!
+//! # On the log
+//!
+//! A configuration of a store on the [`log`](super::log) also has a `layout`, and a report also has a claim. A member
+//! seals its log when it promises a ballot, so its promise brings its seal to the proposer, whose `barrier` decides the
+//! next layout. Such a store is dormant only before it is founded, and serves nothing then.
+//!
 //! # Why not Raft
 //!
 //! A decision is needed only when nodes join or leave, so a log and a leader would save nothing. A Raft
@@ -110,10 +116,12 @@
 //! `file` use threads, clocks, sockets or disks.
 
 mod agreement;
+pub(crate) mod barrier;
 pub(crate) mod configuration;
 pub(crate) mod core;
 mod driver;
 mod file;
+pub(crate) mod layout;
 pub(crate) mod leases;
 pub(crate) mod paxos;
 mod peer_reports;

@@ -54,14 +54,19 @@ impl Plan<'_> {
             }
             members.push(report.sender.clone());
         }
+        self.with_members(members)
+    }
+
+    /// Returns the first configuration of an era, unless there are no `members`.
+    pub fn with_members(&self, members: Vec<VotingMember>) -> Option<Configuration> {
         // A generation is the cluster time at which a process started. Using the latest generation as the era makes
         // the new era rank above earlier eras, even if these nodes no longer remember them.
-        let started_at = settled.iter().map(|node| node.generation as u64).max()?;
+        let started_at = members.iter().map(|it| it.node.generation as u64).max()?;
         Some(Configuration {
             id: ConfigurationId {
                 era: started_at.max(self.current.id.era + 1),
                 epoch: 0,
-                founder: me.voter,
+                founder: self.own.sender.voter,
             },
             cluster_size: self.cluster_size(&members),
             smallest_placement: members.len(),
@@ -115,6 +120,14 @@ impl Plan<'_> {
         }
         next.id = self.next_id();
         Some(next)
+    }
+
+    /// Returns a next configuration with the same members.
+    pub fn unchanged(&self) -> Configuration {
+        Configuration {
+            id: self.next_id(),
+            ..self.current.clone()
+        }
     }
 
     /// Returns the largest `--cluster-size` of the `members`. If none of them has the option, the cluster keeps its
@@ -304,6 +317,10 @@ impl Plan<'_> {
     /// may return and whose keys may still be needed.
     fn absent(&self, members: &[VotingMember]) -> Vec<VotingMember> {
         let current = self.current;
+        // The barrier knows exactly whose keys are needed.
+        if current.layout.is_some() {
+            return current.absent.clone();
+        }
         // Once the store has settled, the members hold every key, and nodes that were removed earlier are
         // not needed any more.
         let still_needed: &[VotingMember] = if self.is_settled() {
@@ -325,6 +342,9 @@ impl Plan<'_> {
 
     /// Returns the size of the smallest placement from the last settled one up to the placement of `next`.
     fn smallest_placement(&self, next: &Configuration) -> usize {
+        if next.layout.is_some() {
+            return next.placement().len();
+        }
         let so_far = if self.is_settled() {
             self.current.placement().len()
         } else {

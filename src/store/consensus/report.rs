@@ -1,8 +1,10 @@
 //! `Report`: the only message of the consensus protocol. It serves as both the request and the reply.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use super::configuration::{Configuration, ConfigurationId, ExitStatuses, Voter, VotingMember};
+use super::layout::Claim;
 use super::paxos::PaxosState;
 use crate::protocol::placement::ProcessId;
 
@@ -48,6 +50,8 @@ pub struct Report {
     pub holds_store: bool,
     /// The sender's `--cluster-size`, or 0.
     pub cluster_size: usize,
+    /// What the sender's log has. None unless the sender is on the log.
+    pub claim: Option<Arc<Claim>>,
 }
 
 impl Report {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::barrier::Obstacle;
 use super::configuration::{Configuration, Voter};
 use super::paxos::PaxosState;
 use crate::base::location::Location;
@@ -32,6 +33,8 @@ pub struct LocalView {
     pub cluster_size: usize,
     /// The processes that an operator has declared gone.
     pub gone: Vec<ProcessId>,
+    /// The nodes with which this node should found a store on the log, including itself. Usually there are none.
+    pub founders: BTreeSet<Location>,
 }
 
 /// The state that a node with a data directory must save before it sends a report or uses its lease.
@@ -68,6 +71,12 @@ pub struct LeaseStatus {
     pub is_needed: bool,
     /// True if this node is in contact with all members, and knows of no reason for another decision.
     pub is_steady: bool,
+    /// The id under which this node votes.
+    pub(crate) voter: Voter,
+    /// True if this node has promised a ballot, so that its log must be sealed.
+    pub(crate) has_promised: bool,
+    /// What keeps a sealed log from its next epoch.
+    pub(crate) obstacle: Option<Obstacle>,
 }
 
 impl LeaseStatus {

@@ -1,12 +1,16 @@
 //! Converts between the generated Thrift structs and the types of the consensus, and validates what it decodes.
 
+use std::sync::Arc;
+
 use super::configuration::{
     Configuration, ConfigurationId, ExitStatus, MAX_VOTING_MEMBERS, VotingMember,
 };
+use super::layout::Layout;
 use super::leases::LEASE_MS;
 use super::paxos::{Ballot, PaxosState};
 use super::report::{Relayed, Report};
 use super::state::Promises;
+use crate::base::encoding::{decode, encode};
 use crate::diststore as wire;
 use crate::protocol::PROTOCOL;
 use crate::protocol::placement::ProcessId;
@@ -77,29 +81,45 @@ fn from_configuration_id(id: Option<wire::Stamp>) -> Decoded<ConfigurationId> {
 }
 
 fn to_configuration(configuration: &Configuration) -> wire::Configuration {
-    let encode = |members: &[VotingMember]| members.iter().map(to_member).collect::<Vec<_>>();
+    let seats = |members: &[VotingMember]| members.iter().map(to_member).collect::<Vec<_>>();
     wire::Configuration {
         stamp: Some(to_configuration_id(configuration.id)),
-        seats: Some(encode(&configuration.members)),
-        absent: Some(encode(&configuration.absent)),
+        seats: Some(seats(&configuration.members)),
+        absent: Some(seats(&configuration.absent)),
         tie_breaker: configuration.standbys.first().map(to_member),
-        more_standbys: configuration.standbys.get(1..).map(encode),
+        more_standbys: configuration.standbys.get(1..).map(seats),
         cluster_size: Some(configuration.cluster_size as i32),
         smallest_placement: Some(configuration.smallest_placement as i32),
+        layout: configuration.layout.as_ref().map(encode),
     }
 }
 
 fn from_configuration(configuration: wire::Configuration) -> Decoded<Configuration> {
     let mut standbys = Vec::from_iter(configuration.tie_breaker);
     standbys.extend(configuration.more_standbys.into_iter().flatten());
-    Ok(Configuration {
+    let decoded = Configuration {
         id: from_configuration_id(configuration.stamp)?,
         members: list(configuration.seats, from_member)?,
         absent: list(configuration.absent, from_member)?,
         standbys: list(Some(standbys), from_member)?,
         cluster_size: configuration.cluster_size.map_or(0, node_count),
         smallest_placement: configuration.smallest_placement.map_or(0, node_count),
-    })
+        layout: of_log(configuration.layout)?,
+    };
+    let fits = |layout: &Arc<Layout>| {
+        let (members, absent) = (decoded.members.len(), decoded.absent.len());
+        layout.leader < members && (layout.shares.len(), layout.absent.len()) == (members, absent)
+    };
+    if !decoded.layout.as_ref().is_none_or(fits) {
+        return Err("a layout does not fit its members".into());
+    }
+    Ok(decoded)
+}
+
+/// Decodes a field that has the encoding of the log.
+fn of_log<T: serde::de::DeserializeOwned>(bytes: Option<Vec<u8>>) -> Decoded<Option<Arc<T>>> {
+    let decoded = bytes.map(|bytes| decode(&bytes)).transpose();
+    decoded.map_err(|e| e.to_string())
 }
 
 fn to_vote(paxos: &PaxosState<Configuration>) -> wire::Vote {
@@ -194,6 +214,7 @@ pub(super) fn to_report(report: &Report, network: String) -> wire::Report {
         holds_store: Some(report.holds_store),
         protocol: Some(PROTOCOL),
         cluster_size: Some(report.cluster_size as i32),
+        claim: report.claim.as_ref().map(encode),
     }
 }
 
@@ -233,6 +254,7 @@ pub(super) fn from_report(report: wire::Report, network: &str) -> Decoded<Report
         is_out_of_service: report.is_out_of_service.unwrap_or(false),
         holds_store: report.holds_store.unwrap_or(false),
         cluster_size: report.cluster_size.map_or(0, node_count),
+        claim: of_log(report.claim)?,
     })
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::request::Request;
-use crate::base::shutdown::Shutdown;
+use crate::protocol::ranges::Ranges;
 use crate::store::log::{Language, Log};
 use crate::store::table::{Cursor, Row, STRIPES};
 use crate::sys::Instant;
@@ -19,16 +19,24 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// It also pauses for this multiple of the time that the page has taken, which limits its share of a processor.
 const REST_FACTOR: u32 = 20;
 
-/// Sweeps the table again and again until `stopped` is requested. Every member has every key, so only the leader does.
-pub(crate) fn sweep(log: &Log, stopped: &Shutdown) {
+/// Sweeps the table again and again until the log stops. Each range is swept by the first of its holders.
+pub(crate) fn sweep(log: &Log) {
     let (local, mut cursor, mut pause) = (&log.local, Cursor::default(), PAUSE);
-    while !stopped.wait_for(pause) {
+    while !log.stopped.wait_for(pause) {
         pause = PAUSE;
-        if !local.table.has_expiring() || !log.is_leader() {
+        let Some(epoch) = local.epoch().filter(|_| local.table.has_expiring()) else {
+            continue;
+        };
+        let earlier = epoch.layout.shares[..epoch.seat.unwrap_or(0)].iter();
+        let own = &epoch.held - &Ranges::from_iter(earlier.map(|share| &share.held));
+        if own.is_empty() {
             continue;
         }
         let (began, now) = (Instant::now(), local.date());
-        let select = |row: &Row<'_>| (row.expires_at()? <= now).then(|| row.key().bytes.len() + 1);
+        let select = |row: &Row<'_>| {
+            let is_due = row.expires_at()? <= now && own.contains(row.key().point);
+            is_due.then(|| row.key().bytes.len() + 1)
+        };
         let page = local
             .table
             .page_by(&cursor, BATCH_BYTES, STRIPES, |_| true, select);

@@ -6,8 +6,10 @@
 //! | `expiry` | Finds expired values. |
 //! | `run` | Runs requests at the leader. |
 //! | `request` | Defines the requests and their replies. |
+//! | `receipts` | Recognizes a retry. |
 
 mod expiry;
+mod receipts;
 mod request;
 mod run;
 
@@ -24,10 +26,12 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::Link;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
+use crate::protocol::transactions::is_record;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 
 pub(crate) use self::expiry::sweep;
+pub(crate) use self::receipts::Attempt;
 pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
 pub(crate) use self::run::run;
 
@@ -40,6 +44,7 @@ impl Keys {
     pub fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let local = &self.0.local;
         local.check_serving()?;
+        keys.iter().try_for_each(|key| check_key(key.as_ref()))?;
         let mut read = local.read();
         loop {
             match run::fetch(keys, |key| read.get(Key::new(key))) {
@@ -82,6 +87,7 @@ impl Keys {
         &self,
         comparisons: Vec<Comparison<'_>>,
         writes: Vec<Write<'_>>,
+        attempt: Option<Attempt>,
     ) -> Result<Option<usize>, StoreError> {
         self.check(&writes)?;
         let mut keys = Vec::from_iter(writes.iter().map(|write| write.key));
@@ -89,7 +95,12 @@ impl Keys {
         if keys.array_windows().any(|[one, next]| one == next) {
             return Err(RefusalKind::Invalid.because("a transaction may write each key only once"));
         }
-        self.call(&Request::Transaction(comparisons, writes))
+        self.call(&Request::Transaction(comparisons, writes, attempt))?
+    }
+
+    /// Returns the latest cluster time at which an attempt that arrives now may run.
+    pub fn latest_deadline(&self) -> i64 {
+        self.0.local.clock() + receipts::LIFE.as_millis() as i64 / 2
     }
 
     fn check(&self, writes: &[Write<'_>]) -> Result<(), StoreError> {
@@ -98,6 +109,7 @@ impl Keys {
             let value = write.change.value().unwrap_or_default();
             let limits = &self.0.local.limits;
             limits.check_sizes(write.key.len(), value.len())?;
+            check_key(write.key)?;
             if Link::within(value).is_some() {
                 return Err(RefusalKind::Invalid.because("the value is a link without a content"));
             }
@@ -115,6 +127,13 @@ impl Keys {
     fn call<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, StoreError> {
         Ok(decoded(&self.0.call(Language::Keys, request.body())?))
     }
+}
+
+fn check_key(key: &[u8]) -> Result<(), StoreError> {
+    if is_record(key) {
+        return Err(RefusalKind::Invalid.because("the key is reserved for transactions"));
+    }
+    Ok(())
 }
 
 fn decoded<T: DeserializeOwned>(reply: &[u8]) -> T {

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::{ByteBuf, Bytes};
 
+use super::receipts::Attempt;
 use crate::base::encoding::encode;
 use crate::base::refusal::StoreError;
+use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
 use crate::protocol::versions::{Entry, Value};
 use crate::store::log::Body;
@@ -15,8 +17,8 @@ use crate::store::log::Body;
 pub(super) enum Request<'a> {
     /// The reply is a [`Written`] for each write.
     Write(#[serde(borrow)] Vec<Write<'a>>),
-    /// The reply is the position of a comparison that does not hold, if there is one.
-    Transaction(Vec<Comparison<'a>>, Vec<Write<'a>>),
+    /// The reply is an error, or the position of a comparison that does not hold, if there is one.
+    Transaction(Vec<Comparison<'a>>, Vec<Write<'a>>, Option<Attempt>),
     /// The reply is an error, or a [`Fetched`] for each of the first keys.
     Fetch(Vec<&'a Bytes>),
     /// Deletes the values of these keys if they have expired. The reply is empty.
@@ -26,6 +28,27 @@ pub(super) enum Request<'a> {
 impl Request<'_> {
     pub fn body(&self) -> Body {
         Arc::new(encode(self).into())
+    }
+
+    /// Returns the keys that the request reads.
+    pub fn keys(&self) -> Vec<KeyBytes> {
+        let (mut keys, mut attempts) = (Vec::new(), Vec::new());
+        if let Request::Write(writes) | Request::Transaction(_, writes, _) = self {
+            keys.extend(writes.iter().map(|write| write.key.into()));
+            attempts.extend(writes.iter().filter_map(|write| write.attempt));
+        }
+        match self {
+            Request::Write(_) => (),
+            Request::Transaction(comparisons, _, attempt) => {
+                keys.extend(comparisons.iter().map(|it| it.key.into()));
+                attempts.extend(attempt);
+            }
+            Request::Fetch(named) => keys.extend(named.iter().map(|key| key[..].into())),
+            Request::Expire(named) => keys.extend(named.iter().map(|key| key[..].into())),
+        }
+        attempts.dedup_by_key(|attempt| attempt.group());
+        keys.extend(attempts.iter().map(Attempt::receipt_key));
+        keys
     }
 }
 
@@ -38,6 +61,8 @@ pub(crate) struct Write<'a> {
     pub if_version: Option<i64>,
     /// The milliseconds after which the value expires, unless the change keeps an expiry.
     pub ttl: Option<i64>,
+    /// Set if the client may send the write again.
+    pub attempt: Option<Attempt>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -2,28 +2,32 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::receipts::{Attempt, Receipt, Receipts};
 use super::request::{Change, Comparison, Expected, Fetched, Request, Write, Written};
 use crate::base::encoding::{decode, encode};
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::to_flat;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, Executed, WriteOutcome};
+use crate::protocol::transactions::is_record;
 use crate::protocol::updates::{Update, increment};
 use crate::protocol::versions::{Entry, Value};
 use crate::store::log::{Draft, Received};
 
 /// Runs requests, and replies to each.
-pub(crate) fn run(draft: &mut Draft<'_>, requests: &[Received]) {
-    for received in requests {
-        let request = decode(&received.request.body).expect("a member has encoded this request");
+pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
+    let decoded = |it: &'a Received| decode(&it.request.body).expect("a member has encoded this request");
+    let decoded: Vec<Request<'a>> = requests.iter().map(decoded).collect();
+    draft.prefetch(|| decoded.iter().flat_map(Request::keys).collect());
+    for (received, request) in requests.iter().zip(decoded) {
         let reply = match request {
             Request::Write(writes) => encode(&write_each(draft, &writes)),
-            Request::Transaction(comparisons, writes) => {
-                encode(&transact(draft, &comparisons, &writes))
+            Request::Transaction(comparisons, writes, attempt) => {
+                encode(&transact_once(draft, (&comparisons, &writes), attempt))
             }
             Request::Fetch(keys) => {
-                let Ok(entries) = fetch(&keys, |key| Ok::<_, !>(get(draft, Key::new(key))));
+                let entries = fetch(&keys, |key| get(draft, Key::new(key))).flatten();
                 encode(&entries.map(|it| Vec::from_iter(it.into_iter().map(Fetched::of))))
             }
             Request::Expire(keys) => {
@@ -58,31 +62,55 @@ pub(super) fn fetch<E>(
 }
 
 /// Returns the entry of a key that has a value. A value that has expired is deleted.
-fn get(draft: &mut Draft<'_>, key: Key<'_>) -> Option<Entry> {
-    let entry = draft.get(key)?;
-    if !entry.has_expired(draft.time) {
-        return Some(entry);
+fn get(draft: &mut Draft<'_>, key: Key<'_>) -> Result<Option<Entry>, StoreError> {
+    draft.check_open(key)?;
+    let entry = draft.get(key);
+    if !entry.as_ref().is_some_and(|it| it.has_expired(draft.time)) {
+        return Ok(entry);
     }
     let (version, value) = (draft.next_version(), None);
     draft.put(key, Entry { version, value });
-    draft.local.expired.fetch_add(1, Relaxed);
-    None
+    draft.local.expired.fetch_add(u64::from(!is_record(key.bytes)), Relaxed);
+    Ok(None)
 }
 
 fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>]) -> Vec<Written> {
     draft.reserve(writes.len());
     let points = writes.iter().map(|it| Key::new(it.key).point);
     let placed = writes.iter().zip(draft.local.table.prefetching(points));
-    let mut results = Vec::with_capacity(writes.len());
+    let (mut results, mut open) = (Vec::with_capacity(writes.len()), None::<Receipts>);
     for (each, point) in placed {
-        let bytes = each.key;
-        results.push(write(draft, Key { point, bytes }, each));
+        let key = Key { point, bytes: each.key };
+        let Some(attempt) = &each.attempt else {
+            results.push(write(draft, key, each));
+            continue;
+        };
+        if let Some(earlier) = open.take_if(|it| it.group != attempt.group()) {
+            earlier.save(draft);
+        }
+        let receipts = open.get_or_insert_with(|| Receipts::open(draft, attempt));
+        // A closed range may open before the next attempt, so its refusal gets no receipt.
+        results.push(match draft.check_open(key).and_then(|()| receipts.find(draft, attempt)) {
+            Ok(Some(Receipt::Write(written))) => written,
+            Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
+            Ok(None) => {
+                let written = write(draft, key, each);
+                receipts.add(attempt, Receipt::Write(written.clone()));
+                written
+            }
+            Err(error) => Err(error),
+        });
     }
+    open.into_iter().for_each(|receipts| receipts.save(draft));
     results
 }
 
+fn reused_id() -> StoreError {
+    RefusalKind::Invalid.because("a write and a transaction have the same id")
+}
+
 fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>) -> Written {
-    let held = get(draft, key);
+    let held = get(draft, key)?;
     let condition = write.if_version.map(Condition::Version);
     if let Some(outcome) = condition.and_then(|it| it.unmet(held.as_ref(), draft.time)) {
         let number = None;
@@ -115,11 +143,31 @@ fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>) -> Written {
     Ok(Executed { outcome, number })
 }
 
-fn transact(
+fn transact_once(
     draft: &mut Draft<'_>,
-    comparisons: &[Comparison<'_>],
-    writes: &[Write<'_>],
-) -> Option<usize> {
+    (comparisons, writes): (&[Comparison<'_>], &[Write<'_>]),
+    attempt: Option<Attempt>,
+) -> Result<Option<usize>, StoreError> {
+    let mut keys = comparisons.iter().map(|it| it.key).chain(writes.iter().map(|it| it.key));
+    keys.try_for_each(|key| draft.check_open(Key::new(key)))?;
+    let Some(attempt) = &attempt else {
+        return Ok(transact(draft, comparisons, writes));
+    };
+    let mut receipts = Receipts::open(draft, attempt);
+    match receipts.find(draft, attempt)? {
+        Some(Receipt::Transaction(differing)) => Ok(differing),
+        Some(Receipt::Write(_)) => Err(reused_id()),
+        None => {
+            let differing = transact(draft, comparisons, writes);
+            receipts.add(attempt, Receipt::Transaction(differing));
+            receipts.save(draft);
+            Ok(differing)
+        }
+    }
+}
+
+/// All keys must be open.
+fn transact(draft: &mut Draft<'_>, comparisons: &[Comparison<'_>], writes: &[Write<'_>]) -> Option<usize> {
     let differing = comparisons.iter().position(|it| !holds(draft, it));
     if differing.is_none() {
         for written in write_each(draft, writes) {
@@ -130,7 +178,7 @@ fn transact(
 }
 
 fn holds(draft: &mut Draft<'_>, Comparison { key, expected }: &Comparison<'_>) -> bool {
-    let entry = get(draft, Key::new(key));
+    let entry = get(draft, Key::new(key)).expect("the key is open");
     match expected {
         Expected::Version(version) => entry.map_or(0, |entry| entry.version) == *version,
         Expected::Value(expected) => {

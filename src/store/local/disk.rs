@@ -3,11 +3,13 @@
 //! | file | content |
 //! |---|---|
 //! | `lock` | Nothing. A running node holds a lock on it. |
+//! | `promises` | The votes of the [consensus](crate::store::consensus). |
 //! | `journal-N` | [`Record`]s. The frames that are waiting share one append and one sync. |
-//! | `snapshot` | All keys, and the number of the first journal that must be replayed on them. |
+//! | `snapshot` | All keys, a [`Checkpoint`], and the number of the first journal that must be replayed on them. |
 //!
 //! When the journals have outgrown the table, the node begins a new journal and writes a snapshot, after which it
-//! removes the older journals. Reads never come from the disk, so a sorted store would only rewrite each row again.
+//! removes the older journals. It does the same when it has copied or dropped ranges, which no journal records.
+//! Reads never come from the disk, so a sorted store would only rewrite each row again.
 //!
 //! | part | job |
 //! |---|---|
@@ -25,32 +27,50 @@ mod tests;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 use std::{io, mem};
 
 use self::blocks::BlockWriter;
 use self::snapshot::Header;
 use super::Local;
-use super::frame::Index;
 use crate::base::error::Error;
-use crate::protocol::types::call_deadline;
 use crate::store::table::Table;
-use crate::sys::{Condvar, Mutex, sync_directory, thread};
+use crate::sys::{Condvar, Instant, Mutex, mpsc, sync_directory, thread};
 
-pub(crate) use self::record::{Identity, Record};
-pub(crate) use self::recovery::Recovered;
+pub(crate) use self::record::{Checkpoint, Record, Standing, Start};
 
 const LOCK: &str = "lock";
 
 /// A snapshot is due when the journals have this many bytes, and twice as many as the table.
 const MIN_JOURNAL: u64 = 64 << 20;
 
+/// What a disk tells its log. The methods run on the disk's threads.
+pub(crate) trait DiskEvents: Sync {
+    /// This many further records are synced.
+    fn on_stored(&self, records: usize);
+    /// The journals have outgrown the table.
+    fn on_checkpoint_due(&self);
+    /// Blocks until the table has all that was committed before the last checkpoint.
+    fn wait_for_table(&self);
+    /// The oldest open checkpoint is synced with its snapshot, or else the node must stop.
+    fn on_checkpointed(&self, result: Result<(), Error>);
+}
+
+enum Job {
+    Record(Record),
+    Checkpoint(Checkpoint),
+}
+
 pub(crate) struct Disk {
     path: PathBuf,
     /// The number of the last journal that was found, and the bytes in all of them.
     found: (u64, u64),
-    /// The records that wait for the next sync, or None once the disk is closed. The leader's window limits them.
-    queue: Mutex<Option<Vec<Record>>>,
+    /// What waits for the next sync, or None once the disk is closed. The leader's window limits it.
+    queue: Mutex<Option<Vec<Job>>>,
+    /// When the present sync began, and how many microseconds the last one took.
+    busy_since: Mutex<Option<Instant>>,
+    sync_micros: AtomicU64,
     has_changed: Condvar,
     _lock: File,
 }
@@ -60,10 +80,10 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the directory is in use, holds other files, or is damaged. It is then unchanged.
-    pub fn open(path: &Path, table: &Table) -> Result<(Disk, Recovered), Error> {
+    pub fn open(path: &Path, table: &Table) -> Result<(Disk, Checkpoint), Error> {
         let open = || {
             fs::create_dir_all(path)?;
-            let journals = recovery::list_journals(path, LOCK)?;
+            let journals = recovery::list_journals(path)?;
             let lock = File::create(path.join(LOCK))?;
             if lock.try_lock().is_err() {
                 return Err(io::Error::other("another process is using it"));
@@ -75,6 +95,8 @@ impl Disk {
                 path: path.into(),
                 found: (journals.last().copied().unwrap_or(0), bytes),
                 queue: Mutex::new(Some(Vec::new())),
+                busy_since: Mutex::default(),
+                sync_micros: AtomicU64::new(0),
                 has_changed: Condvar::new(),
                 _lock: lock,
             };
@@ -85,8 +107,28 @@ impl Disk {
 
     /// Adds a record to the next sync. Never blocks.
     pub fn append(&self, record: Record) {
+        self.add(Job::Record(record));
+    }
+
+    /// Has a snapshot written, which follows the records so far. Never blocks.
+    pub fn checkpoint(&self, checkpoint: Checkpoint) {
+        self.add(Job::Checkpoint(checkpoint));
+    }
+
+    /// Returns for how long the present sync has been running.
+    pub fn busy_for(&self) -> Duration {
+        self.busy_since.lock().map_or(Duration::ZERO, |it| it.elapsed())
+    }
+
+    /// Returns how long a sync takes at present.
+    pub fn sync_time(&self) -> Duration {
+        let last = Duration::from_micros(self.sync_micros.load(Relaxed));
+        last.max(self.busy_for())
+    }
+
+    fn add(&self, job: Job) {
         if let Some(queue) = &mut *self.queue.lock() {
-            queue.push(record);
+            queue.push(job);
         }
         self.has_changed.notify_one();
     }
@@ -97,47 +139,72 @@ impl Disk {
         self.has_changed.notify_one();
     }
 
-    /// Stores records until the disk is closed, and reports the last frame after each sync. Blocks.
+    /// Stores records and snapshots until the disk is closed. Blocks.
     ///
     /// # Errors
     /// Fails if a file cannot be written. A failed sync must never be retried, so the node must stop.
-    pub fn run(&self, local: &Arc<Local>, on_stored: impl FnMut(Index)) -> Result<(), Error> {
+    pub fn run(&self, local: &Local, events: &dyn DiskEvents) -> Result<(), Error> {
         let failed = |e| Error::Data(format!("cannot write to {}: {e}", self.path.display()));
-        self.write(local, on_stored).map_err(failed)
+        let ((headers, to_write), open) = (mpsc::channel(), &AtomicUsize::new(0));
+        let write_snapshots = move || {
+            for header in to_write {
+                events.wait_for_table();
+                events.on_checkpointed(replace_journals(&self.path, local, header).map_err(failed));
+                open.fetch_sub(1, Relaxed);
+            }
+        };
+        let written = thread::scope(|scope| {
+            let thread = thread::Builder::new().name("log snapshot".into());
+            thread.spawn_scoped(scope, write_snapshots)?;
+            self.write_journals(local, events, (headers, open))
+        });
+        written.map_err(failed)
     }
 
-    fn write(&self, local: &Arc<Local>, mut on_stored: impl FnMut(Index)) -> io::Result<()> {
+    /// `open` counts the headers whose snapshots are not finished.
+    fn write_journals(
+        &self,
+        local: &Local,
+        events: &dyn DiskEvents,
+        (headers, open): (mpsc::Sender<Header>, &AtomicUsize),
+    ) -> io::Result<()> {
         // The last journal may end with a torn block, so every start begins a new one.
         let (mut number, mut bytes) = (self.found.0 + 1, self.found.1);
-        let mut journal = self.create_journal(number)?;
-        let (mut identity, mut snapshot) = (None, None::<thread::JoinHandle<io::Result<()>>>);
-        while let Some(records) = self.next_records() {
-            bytes += journal.append(&records)?;
-            journal.sync()?;
-            let last = records.last().expect("a batch has records");
-            on_stored(last.last_index());
-            identity = identity.or(records[0].identity());
-            if let Some(writer) = snapshot.take_if(|writer| writer.is_finished()) {
-                writer.join().expect("a snapshot does not panic")?;
+        let (mut journal, mut records) = (self.create_journal(number)?, Vec::new());
+        while let Some(jobs) = self.next_jobs() {
+            for job in jobs {
+                match job {
+                    Job::Record(record) => records.push(record),
+                    Job::Checkpoint(checkpoint) => {
+                        self.store(&mut journal, &mut records, events)?;
+                        (number, bytes) = (number + 1, 0);
+                        journal = self.create_journal(number)?;
+                        open.fetch_add(1, Relaxed);
+                        let header = Header { first_journal: number, checkpoint };
+                        headers.send(header).expect("the thread outlives its sender");
+                    }
+                }
             }
-            if snapshot.is_none()
-                && bytes > MIN_JOURNAL.max(2 * local.table.bytes() as u64)
-                && let Record::Frame { frame, .. } = last
-            {
-                (number, bytes) = (number + 1, 0);
-                journal = self.create_journal(number)?;
-                let header = Header {
-                    identity: identity.expect("an epoch begins with its start"),
-                    first_journal: number,
-                    after: frame.index,
-                    version: frame.version,
-                };
-                let (path, local) = (self.path.clone(), local.clone());
-                let thread = thread::Builder::new().name("log snapshot".into());
-                snapshot = Some(thread.spawn(move || replace_journals(&path, &local, header))?);
+            bytes += self.store(&mut journal, &mut records, events)?;
+            if open.load(Relaxed) == 0 && bytes > MIN_JOURNAL.max(2 * local.table.bytes() as u64) {
+                events.on_checkpoint_due();
             }
         }
         Ok(())
+    }
+
+    /// Takes the records, and syncs them as one block. Returns its size.
+    fn store(&self, journal: &mut BlockWriter, records: &mut Vec<Record>, events: &dyn DiskEvents) -> io::Result<u64> {
+        if records.is_empty() {
+            return Ok(0);
+        }
+        let began = *self.busy_since.lock().insert(Instant::now());
+        let bytes = journal.append(records)?;
+        journal.sync()?;
+        self.sync_micros.store(began.elapsed().as_micros() as u64, Relaxed);
+        *self.busy_since.lock() = None;
+        events.on_stored(records.drain(..).count());
+        Ok(bytes)
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {
@@ -146,8 +213,8 @@ impl Disk {
         Ok(journal.with_room_ahead())
     }
 
-    /// Waits for records. Returns None once the disk is closed.
-    fn next_records(&self) -> Option<Vec<Record>> {
+    /// Waits for work. Returns None once the disk is closed.
+    fn next_jobs(&self) -> Option<Vec<Job>> {
         let mut queue = self.queue.lock();
         self.has_changed.wait_while(&mut queue, |queue| {
             queue.as_ref().is_some_and(Vec::is_empty)
@@ -158,16 +225,10 @@ impl Disk {
 
 /// Writes a snapshot, and removes the journals that it replaces.
 fn replace_journals(path: &Path, local: &Local, header: Header) -> io::Result<()> {
-    // Frames do not commit while a member is away. The journals then stay until the next snapshot is due.
-    if local
-        .wait_until_applied(header.after, call_deadline())
-        .is_err()
-    {
-        return Ok(());
-    }
+    let first_journal = header.first_journal;
     snapshot::write(path, &local.table, header, || local.applying())?;
-    for number in recovery::list_journals(path, LOCK)? {
-        if number < header.first_journal {
+    for number in recovery::list_journals(path)? {
+        if number < first_journal {
             fs::remove_file(recovery::journal(path, number))?;
         }
     }

@@ -1,18 +1,18 @@
 //! `Frame`: the effects of a batch of requests on keys. They have the same bytes on a link and on a disk.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::encoding::{append, values};
+use crate::base::encoding::{append, take, values};
 use crate::protocol::databases::{DATABASES, Database};
-use crate::protocol::large::{Assembly, Attachment, Content, Damaged, Link, Patch};
+use crate::protocol::large::{Assembly, Attachment, Content, ContentId, Damaged, Link, Patch};
 use crate::protocol::placement::Key;
+use crate::protocol::ranges::Ranges;
 use crate::protocol::versions::{Entry, Value};
+use crate::store::consensus::layout::Index;
 use crate::store::table::Table;
-
-/// The position of a frame in the log. The first frame is 1.
-pub(crate) type Index = u64;
 
 /// A set of databases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,11 +68,11 @@ enum Source<'a> {
 #[derive(Default)]
 pub(super) struct Outcome {
     pub has_deleted: bool,
-    /// A key did not have the content that an effect builds on, so the effect was left out.
+    /// A held key did not have the content that an effect builds on, so the effect was left out.
     pub lacks_base: bool,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Frame {
     pub index: Index,
     /// No effect of this frame or of an earlier one has a higher version. It also tells the time of the frame.
@@ -84,9 +84,9 @@ pub(crate) struct Frame {
     points: Vec<u8>,
     #[serde(with = "serde_bytes")]
     effects: Vec<u8>,
-    /// At the leader, the contents of the large values in the order of their effects. It need not build them again.
+    /// At the leader, the whole contents of large values, which it need not build again.
     #[serde(skip)]
-    contents: Vec<Arc<Content>>,
+    contents: BTreeMap<ContentId, Arc<Content>>,
 }
 
 impl Frame {
@@ -97,7 +97,7 @@ impl Frame {
             flushed: Databases::NONE,
             points: Vec::new(),
             effects: Vec::new(),
-            contents: Vec::new(),
+            contents: BTreeMap::new(),
         }
     }
 
@@ -129,30 +129,68 @@ impl Frame {
                 Source::Patch(patch.bytes())
             }
             _ => {
-                records = content.piece(0, usize::MAX).expect("the content is whole");
+                // If the holder of the content does not answer, the frame is dropped.
+                records = content.piece(0, usize::MAX).unwrap_or_default();
                 Source::Records(&records)
             }
         };
         self.add(key, version, Some(value), Some(source));
-        self.contents.push(content.clone());
+        if content.is_whole() {
+            self.contents.insert(content.link.id, content.clone());
+        }
+    }
+
+    /// Returns the frame with only its effects on these ranges.
+    pub fn select(self: &Arc<Self>, ranges: &Ranges) -> Arc<Frame> {
+        if ranges.is_all() {
+            return self.clone();
+        }
+        let mut part = Frame {
+            flushed: self.flushed,
+            contents: self.contents.clone(),
+            ..Frame::new(self.index, self.version)
+        };
+        let mut rest = &self.effects[..];
+        for point in self.points() {
+            let from = rest;
+            take::<Effect<'_>>(&mut rest).expect("each point has an effect");
+            if ranges.contains(point) {
+                part.points.extend(point.to_le_bytes());
+                part.effects.extend(&from[..from.len() - rest.len()]);
+            }
+        }
+        Arc::new(part)
+    }
+
+    /// Returns the frame with the effects that `other`, which is another slice of it, has on these ranges.
+    pub fn merge(self: &Arc<Self>, other: &Frame, ranges: &Ranges) -> Arc<Frame> {
+        assert_eq!((self.index, self.version), (other.index, other.version));
+        let mut merged = Arc::unwrap_or_clone(self.select(&(&Ranges::all() - ranges)));
+        merged.points.extend(&other.points);
+        merged.effects.extend(&other.effects);
+        Arc::new(merged)
+    }
+
+    /// Returns the bytes of the effects.
+    pub fn size(&self) -> usize {
+        self.effects.len()
     }
 
     /// Yields the points of the keys that the effects name.
-    pub(super) fn points(&self) -> impl Iterator<Item = u32> {
+    pub fn points(&self) -> impl Iterator<Item = u32> {
         let points = self.points.as_chunks().0.iter();
         points.map(|bytes| u32::from_le_bytes(*bytes))
     }
 
     /// Applies the effects. A key keeps an entry that is newer than the effect, so a frame can be replayed on a
-    /// snapshot that has some of its successors.
-    pub(super) fn apply(&self, table: &Table) -> Outcome {
+    /// snapshot that has some of its successors. Keys outside the `held` ranges may be missing or stale.
+    pub(super) fn apply(&self, table: &Table, held: &Ranges) -> Outcome {
         if self.flushed != Databases::NONE {
             table.remove_all(|row| {
                 row.version <= self.version && self.flushed.has_key(row.key().bytes)
             });
         }
-        let (writer, mut contents) = (table.writer(), self.contents.iter());
-        let mut outcome = Outcome::default();
+        let (writer, mut outcome) = (table.writer(), Outcome::default());
         let effects = values::<Effect<'_>>(&self.effects);
         for (effect, point) in effects.zip(table.prefetching(self.points())) {
             let (bytes, version) = (effect.key, effect.version);
@@ -161,10 +199,10 @@ impl Frame {
                 (None, _) => outcome.has_deleted |= table.remove_older(key, version),
                 (Some(value), None) => writer.put(key, version, value, effect.expires_at),
                 (Some(link), Some(source)) => {
-                    let known = contents.next().cloned();
+                    let known = Link::within(link).and_then(|it| self.contents.get(&it.id).cloned());
                     let Ok(content) = known.map_or_else(|| source.build(table, key, link), Ok)
                     else {
-                        outcome.lacks_base = true;
+                        outcome.lacks_base |= held.contains(point);
                         continue;
                     };
                     let value = Value::of(bytes, link).until(effect.expires_at);

@@ -8,35 +8,45 @@
 //! |---|---|
 //! | `disk` | Keeps the frames and a snapshot in a directory. |
 //! | `read` | Reads keys at one instant. |
+//! | `copying` | Stores and drops the ranges that move. |
+//! | `epoch` | Says who holds which keys. |
 //! | `frame` | Encodes effects, and applies them to a table. |
 
+mod copying;
 mod disk;
+mod epoch;
 mod frame;
 mod read;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use arc_swap::ArcSwapOption;
+
+use self::copying::Kept;
+use super::consensus::Agreement;
+use super::consensus::configuration::ConfigurationId;
 use super::table::{Count, Table};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::StoreLimits;
 use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::ranges::Ranges;
 use crate::protocol::types::call_deadline;
-use crate::sys::{Block, Instant, Mutex, Recycled, mpsc};
+use crate::sys::{Block, Condvar, Instant, Mutex, Recycled, mpsc};
 
-pub(crate) use self::disk::{Disk, Identity, Record, Recovered};
-pub(crate) use self::frame::{Databases, Frame, Index};
+pub(crate) use self::disk::{Checkpoint, Disk, DiskEvents, Record, Standing, Start};
+pub(crate) use self::epoch::Epoch;
+pub(crate) use self::frame::{Databases, Frame};
+pub(crate) use super::consensus::layout::Index;
 pub(crate) use self::read::{Obstacle, Read};
 
 /// The number of marks. With a thousand keys in the tail, three in a hundred other keys share one of their marks.
 const MARKS: usize = 1 << 15;
 
-const STARTING: u8 = 0;
-const SERVING: u8 = 1;
-const STOPPED: u8 = 2;
+static NO_RANGES: Ranges = Ranges::NONE;
 
 /// Is told when a frame has been applied, or has not been in time. It may run on any thread, and must not block.
 pub(crate) type OnApplied = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
@@ -55,7 +65,13 @@ pub(crate) struct Local {
     node: Node,
     /// A placement in which this node holds all keys, by which the table counts them.
     alone: (Arc<Placement>, ProcessId),
-    stage: AtomicU8,
+    agreement: Arc<Agreement>,
+    /// The latest epoch whose start the table has.
+    epoch: ArcSwapOption<Epoch>,
+    /// Why this node refuses all requests, if it does.
+    refusal: ArcSwapOption<StoreError>,
+    /// Held while the table is changed.
+    writing: Mutex<Option<Kept>>,
     /// For each mark, the last frame that touches one of its keys.
     marks: Box<[AtomicU64]>,
     /// The last frame that empties a database, and so touches all keys.
@@ -68,11 +84,13 @@ pub(crate) struct Local {
     needs_tidying: AtomicBool,
     /// At most one for each connection. The lock is held only to add or take them.
     waiting: Mutex<Vec<Waiting>>,
+    /// Wakes the threads that wait for an epoch.
+    has_begun: Condvar,
 }
 
 impl Local {
     /// `table` has the frames up to `applied`.
-    pub fn new(node: Node, limits: StoreLimits, table: Table, applied: Index) -> Arc<Local> {
+    pub fn new(node: Node, agreement: Arc<Agreement>, limits: StoreLimits, (table, applied): (Table, Index)) -> Arc<Local> {
         let own = ProcessId::new(node.location().clone(), 0);
         Arc::new(Local {
             table,
@@ -80,7 +98,10 @@ impl Local {
             expired: AtomicU64::new(0),
             node,
             alone: (Arc::new(Placement::new([own.clone()])), own),
-            stage: AtomicU8::new(STARTING),
+            agreement,
+            epoch: ArcSwapOption::empty(),
+            refusal: ArcSwapOption::from_pointee(RefusalKind::Unavailable.because("this node is starting")),
+            writing: Mutex::default(),
             marks: (0..MARKS).map(|_| AtomicU64::new(0)).collect(),
             flushed: AtomicU64::new(0),
             last: applied.into(),
@@ -88,6 +109,7 @@ impl Local {
             applied: applied.into(),
             needs_tidying: AtomicBool::new(false),
             waiting: Mutex::default(),
+            has_begun: Condvar::new(),
         })
     }
 
@@ -96,23 +118,79 @@ impl Local {
         self.node.date_of(self.node.time())
     }
 
-    /// Lets the node serve, unless it has stopped.
-    pub fn open(&self) {
-        let _ = self
-            .stage
-            .compare_exchange(STARTING, SERVING, Release, Relaxed);
+    /// Returns the cluster time.
+    pub fn clock(&self) -> i64 {
+        self.node.time()
     }
 
-    pub fn close(&self) {
-        self.stage.store(STOPPED, Release);
+    /// Makes this node refuse all requests, or accept them again.
+    pub fn set_refusal(&self, refusal: Option<StoreError>) {
+        self.refusal.store(refusal.map(Arc::new));
     }
 
     pub fn check_serving(&self) -> Result<(), StoreError> {
-        match self.stage.load(Acquire) {
-            SERVING => Ok(()),
-            STARTING => Err(RefusalKind::Unavailable.because("not all members have started yet")),
-            _ => Err(RefusalKind::Unavailable.because("this node is stopping")),
+        self.refusal.load().as_deref().cloned().map_or(Ok(()), Err)
+    }
+
+    pub fn epoch(&self) -> Option<Arc<Epoch>> {
+        self.epoch.load_full()
+    }
+
+    /// Returns this epoch as soon as it has begun, or None if it is over or has not begun by the deadline.
+    pub fn wait_for_epoch(&self, id: ConfigurationId, deadline: Instant) -> Option<Arc<Epoch>> {
+        let is_behind = |_: &mut Vec<Waiting>| self.epoch.load().as_ref().is_none_or(|it| it.id < id);
+        let time = deadline.saturating_duration_since(Instant::now());
+        self.has_begun.wait_while_for(&mut self.waiting.lock(), is_behind, time);
+        self.epoch().filter(|epoch| epoch.id == id)
+    }
+
+    /// Returns true if no write can have committed without this process since `epoch` began.
+    pub fn has_lease(&self, epoch: &Epoch) -> bool {
+        self.agreement.has_lease(&epoch.me) && !epoch.is_over()
+    }
+
+    /// Ends an epoch, and forgets the frames after its cut. Call this before a frame of the next epoch is expected.
+    pub fn end(&self, epoch: Option<&Epoch>, cut: Index) {
+        epoch.into_iter().for_each(Epoch::end);
+        for mark in self.marks.iter().chain([&self.flushed]) {
+            mark.store(mark.load(Relaxed).min(cut), Release);
         }
+        self.last.store(cut, Release);
+    }
+
+    /// Begins an epoch, once the frames that it keeps have been applied.
+    pub fn begin(&self, epoch: Arc<Epoch>, emptied: &Ranges) {
+        let mut kept = self.writing.lock();
+        *kept = None;
+        self.table.remove_ranges(emptied);
+        self.skip_to(epoch.layout.cut);
+        self.epoch.store(Some(epoch));
+        drop(kept);
+        // The frames that they wait for have been applied or dropped.
+        for waiting in self.take_waiting(|_| true) {
+            (waiting.on_applied)(Ok(()));
+        }
+        self.has_begun.notify_all();
+    }
+
+    /// Takes up the epoch that an earlier process has begun.
+    pub fn resume(&self, epoch: Arc<Epoch>) {
+        self.epoch.store(Some(epoch));
+        drop(self.waiting.lock());
+        self.has_begun.notify_all();
+    }
+
+    /// Goes on after this frame, without applying it.
+    pub fn skip_to(&self, index: Index) {
+        self.applying.store(index, Release);
+        self.applied.store(index, Release);
+        self.last.fetch_max(index, Release);
+    }
+
+    /// Applies a slice of a committed frame to ranges that this node does not serve.
+    pub fn catch_up(&self, slice: &Frame) {
+        let _writing = self.writing.lock();
+        slice.apply(&self.table, &Ranges::NONE);
     }
 
     /// Makes reads wait for a frame that has entered the tail. Call this before the frame is acknowledged.
@@ -127,13 +205,16 @@ impl Local {
     }
 
     /// Applies the next committed frame, and wakes the reads that wait for it. Only one thread at a time may do so.
-    pub fn apply(&self, frame: &Frame) {
+    pub fn apply(&self, frame: &Arc<Frame>) {
+        let (mut kept, epoch) = (self.writing.lock(), self.epoch.load());
+        copying::keep(&mut kept, frame);
         assert_eq!(frame.index, self.applied() + 1, "frames apply in order");
         self.applying.store(frame.index, Release);
-        let outcome = frame.apply(&self.table);
+        let outcome = frame.apply(&self.table, epoch.as_ref().map_or(&NO_RANGES, |it| &it.held));
         assert!(!outcome.lacks_base, "a patch applies to the stored value");
         self.needs_tidying.fetch_or(outcome.has_deleted, Relaxed);
         self.applied.store(frame.index, Release);
+        drop(kept);
         for waiting in self.take_waiting(|it| it.index <= frame.index) {
             (waiting.on_applied)(Ok(()));
         }
@@ -145,7 +226,7 @@ impl Local {
     }
 
     /// Returns the last frame that the table has begun to take.
-    fn applying(&self) -> Index {
+    pub fn applying(&self) -> Index {
         self.applying.load(Acquire)
     }
 
@@ -153,10 +234,10 @@ impl Local {
         self.expired.load(Relaxed)
     }
 
-    /// Calls `on_applied` when the table has the frame `index`, or fails at the deadline of a call.
+    /// Calls `on_applied` when the table has the frame `index` or an epoch has dropped it, or fails at the deadline of a call.
     pub fn when_applied(&self, index: Index, on_applied: OnApplied) {
         let mut waiting = self.waiting.lock();
-        if self.applied() >= index {
+        if self.applied() >= index.min(self.last.load(Acquire)) {
             drop(waiting);
             return on_applied(Ok(()));
         }

@@ -1,9 +1,11 @@
 //! `Read`: reads any number of keys from the table at one instant, or says what is in the way.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
 
-use super::Local;
-use super::frame::Index;
+use arc_swap::Guard;
+
+use super::{Epoch, Index, Local};
 use crate::protocol::placement::Key;
 use crate::protocol::versions::Entry;
 use crate::store::table::Row;
@@ -13,14 +15,16 @@ use crate::store::table::Row;
 pub(crate) enum Obstacle {
     /// The read must begin again when this frame has been applied.
     Tail(Index),
-    /// The read must become a request. Either a key has changed during the read, or a value has expired by this node's
-    /// clock. Only the leader may say that it has, or a member with a slower clock could serve the value afterwards.
+    /// The read must become a request. This node has no lease or does not hold a key, a key has changed during the
+    /// read, or a value has expired by this node's clock. Only the leader may say that it has, or a member with a slower
+    /// clock could serve the value afterwards.
     NeedsLeader,
 }
 
 /// One attempt of a read.
 pub(crate) struct Read<'a> {
     local: &'a Local,
+    epoch: Guard<Option<Arc<Epoch>>>,
     /// The last frame of the tail when the read arrived. Later frames had not committed then, so it may ignore them.
     pub arrived: Index,
     /// The attempt sees the keys as this frame has left them.
@@ -37,6 +41,7 @@ impl Local {
     pub fn read_again(&self, arrived: Index) -> Read<'_> {
         Read {
             local: self,
+            epoch: self.epoch.load(),
             arrived,
             position: self.applied(),
         }
@@ -62,6 +67,12 @@ impl Read<'_> {
         // The marks are read after the table. A frame sets them before it is applied, so it cannot slip in between.
         let touched = local.mark(key.point).load(Acquire);
         let touched = touched.max(local.flushed.load(Acquire));
+        // The lease is checked after the table too, because the process may have been paused in between.
+        // Mutation: `local.has_lease(epoch)` → `!epoch.is_over()` fails `removed_from_the_log`.
+        let serves = |epoch: &Epoch| epoch.held.contains(key.point) && local.has_lease(epoch);
+        if !self.epoch.as_deref().is_some_and(serves) {
+            return Err(Obstacle::NeedsLeader);
+        }
         if touched > self.position {
             // Mutation: `self.position < self.arrived` → `false` fails `serializable_log`.
             if self.position < self.arrived {

@@ -1,59 +1,80 @@
-//! `Core`: one member's side of the protocol, as a pure state machine.
+//! `Core`: one node's side of the protocol, as a pure state machine.
 //!
-//! Its inputs are messages, ticks, requests, frames and the progress of the disk. Its [`Output`]s must be carried out
-//! in order. A link may lose, repeat or reorder messages when it breaks, so every message is safe to repeat, and both
-//! sides send again what the other may lack when they are connected.
+//! Its inputs are configurations, messages, ticks, requests, frames and the progress of the disk. Its [`Output`]s must
+//! be carried out in order. A link may lose, repeat or reorder messages when it breaks, so every message is safe to
+//! repeat, and both sides send again what the other may lack when they are connected.
 //!
 //! ```text
-//! Joiner --- is the first member ---> Founder --- has all reports ---> Leader
-//!    `------ gets Start ------------------------------------------> Follower
+//!            learns a configuration            promises a ballot
+//! Sealed ---------------------------> Leader ---------------------> Sealed
+//!   |  ^        that has it           Follower
+//!   `--' that lacks it
 //! ```
+//!
+//! A process begins as `Sealed`, so a restart needs no case of its own.
 //!
 //! | part | job |
 //! |---|---|
-//! | `leader`, `founder`, `follower` | Define the roles. |
+//! | `leader`, `follower` | Define the roles that take frames. |
 //! | `member` | Holds what all roles have: the tail, and the outputs. |
 //! | `origin` | Holds the requests that wait for replies. |
 
 mod follower;
-mod founder;
 mod leader;
 mod member;
 mod origin;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use self::follower::Follower;
-use self::founder::Founder;
 use self::leader::Leader;
 use self::member::Member;
-use super::message::{Body, Language, Mail, Message, Process};
-use crate::store::local::{Frame, Identity, Index, Recovered};
+use super::message::{Body, Language, Mail, Message};
+use crate::protocol::ranges::Ranges;
+use crate::store::consensus::configuration::ConfigurationId;
+use crate::store::consensus::layout::{Index, Layout, Seat, Share, Stage};
+use crate::store::local::{Checkpoint, Frame, Standing};
 
 pub(crate) use self::leader::Received;
-pub(super) use self::member::{Committed, Output, Refusal};
+pub(super) use self::member::{Committed, Output};
 pub(crate) use self::origin::Patience;
-pub(super) use self::origin::REQUEST_TICKS;
+pub(super) use self::origin::{Fate, REQUEST_TICKS};
 
+/// A configuration, as it concerns this process.
+pub(super) struct Invitation<'a> {
+    pub epoch: ConfigurationId,
+    pub layout: &'a Layout,
+    /// The share of this node, which may be absent, or may have restarted since.
+    pub share: Option<&'a Share>,
+    /// None unless this very process is a member.
+    pub seat: Option<Seat>,
+}
+
+#[derive(Clone)]
 enum Role {
-    /// Waits for an epoch. It reports to the first member, once it is connected to it.
-    Joiner(Option<Process>),
-    Founder(Founder),
+    /// Takes no frames.
+    Sealed,
     Leader(Leader),
     Follower(Follower),
 }
 
 /// `C` stands for the caller of a request. The core hands it back with the reply.
+#[derive(Clone)]
 pub(super) struct Core<C> {
     member: Member<C>,
     role: Role,
+    /// This process's seat in the epoch, if it has taken one.
+    seat: Option<Seat>,
 }
 
 impl<C> Core<C> {
-    pub fn new(recovered: Recovered) -> Core<C> {
+    pub fn new(recovered: Checkpoint) -> Core<C> {
         Core {
             member: Member::new(recovered),
-            role: Role::Joiner(None),
+            role: Role::Sealed,
+            seat: None,
         }
     }
 
@@ -61,111 +82,174 @@ impl<C> Core<C> {
         self.member.outputs.pop_front()
     }
 
-    /// Makes this node the one that begins the epoch. A new cluster gets `identity`.
-    pub fn found(&mut self, identity: Identity) {
-        assert!(
-            matches!(self.role, Role::Joiner(None)),
-            "a node has one role in a founding"
-        );
-        self.role = Role::Founder(Founder::new(identity));
-        self.try_to_lead();
+    pub fn standing(&self) -> &Standing {
+        &self.member.standing
     }
 
-    /// Reports that this node has opened a link to the first member.
-    pub fn on_dialed(&mut self, peer: Process) {
+    /// Returns what this node tells the consensus. `wanted` are its ranges on the ring.
+    pub fn stage(&self, wanted: &Ranges) -> Stage {
+        match (&self.role, &self.member.seal) {
+            (Role::Sealed, Some(seal)) => Stage::Sealed(seal.clone()),
+            (Role::Sealed, None) => Stage::Busy,
+            _ if self.standing().held.covers(wanted) => Stage::Complete,
+            _ => Stage::Busy,
+        }
+    }
+
+    /// Returns a number that changes whenever the epoch or the [stage](Core::stage) may have.
+    pub fn revision(&self) -> u64 {
+        self.member.revision
+    }
+
+    /// Begins a later epoch. Returns this process's seat, unless it has none or lacks what its share needs.
+    ///
+    /// A member takes no request until it is [greeted](Core::greet).
+    pub fn start(&mut self, invitation: &Invitation<'_>) -> Option<Seat> {
+        let (member, layout) = (&mut self.member, invitation.layout);
+        let stays = self.seat.is_some() && invitation.seat.is_some();
+        self.seat = member.start(invitation, stays);
+        self.role = match self.seat {
+            None => Role::Sealed,
+            Some(seat) if seat == layout.leader => Role::Leader(Leader::new(layout)),
+            Some(_) => Role::Follower(Follower::new(layout.leader)),
+        };
+        self.seat
+    }
+
+    /// Reports that the table has the start of the epoch, and passes on the greeting of the Redis port.
+    pub fn greet(&mut self, greeting: Option<Body>) {
         match &mut self.role {
-            Role::Joiner(first) => {
-                *first = Some(peer);
-                self.member.report_to(peer);
-            }
-            Role::Follower(follower) if follower.leader == peer => {
-                follower.on_connected(&mut self.member)
-            }
-            // The leader has restarted, and this epoch can commit nothing more.
-            Role::Follower(_) => (),
-            Role::Founder(_) | Role::Leader(_) => unreachable!("the first member dials nobody"),
+            Role::Leader(leader) => leader.greet(&mut self.member, greeting),
+            Role::Follower(follower) => follower.greet(&mut self.member, greeting),
+            Role::Sealed => (),
         }
     }
 
-    /// Reports that another node has opened a link to this one.
-    pub fn on_accepted(&mut self, peer: Process) {
-        if let Role::Leader(leader) = &self.role {
-            leader.on_connected(&mut self.member, peer);
+    /// Takes no more frames of this epoch. The seal is known once the disk has caught up.
+    pub fn seal(&mut self) {
+        match self.role {
+            Role::Sealed => return,
+            // Nothing after its last commit has been seen, so the cut may drop it, and every member has the rest.
+            Role::Leader(_) => self.member.seal(self.member.committed),
+            Role::Follower(_) => self.member.seal(self.member.last()),
+        }
+        // Mutation: `self.role = Role::Sealed` → `()` fails `at_every_step`.
+        self.role = Role::Sealed;
+    }
+
+    pub fn is_sealed(&self) -> bool {
+        matches!(self.role, Role::Sealed)
+    }
+
+    /// Reports that a link to this member has been opened, or has ended.
+    pub fn on_link(&mut self, peer: Seat, is_open: bool) {
+        match &mut self.role {
+            Role::Leader(leader) => leader.on_link(&mut self.member, peer, is_open),
+            Role::Follower(follower) if is_open => follower.repeat(&mut self.member),
+            Role::Follower(_) | Role::Sealed => (),
         }
     }
 
-    /// Reports that there is no link to a peer any more.
-    pub fn on_disconnected(&mut self, peer: Process) {
-        if let Role::Founder(founder) = &mut self.role {
-            founder.forget(peer);
+    /// Takes a message of the present epoch.
+    pub fn on_message(&mut self, from: Seat, message: Message) {
+        match &mut self.role {
+            Role::Leader(leader) => leader.on_message(&mut self.member, from, message),
+            Role::Follower(follower) => follower.on_message(&mut self.member, message),
+            Role::Sealed => (),
         }
     }
 
-    pub fn on_message(&mut self, from: Process, message: Message) {
-        let member = &mut self.member;
-        match (&mut self.role, message) {
-            (Role::Joiner(Some(first)), Message::Start { identity, cut }) if *first == from => {
-                member.start(identity, cut);
-                self.role = Role::Follower(Follower { leader: from });
-            }
-            (Role::Joiner(_), Message::TooLate) => member.refuse(Refusal::TooLate),
-            (Role::Founder(founder), Message::Report(report)) => {
-                founder.add(from, report);
-                self.try_to_lead();
-            }
-            (Role::Leader(leader), message) => leader.on_message(member, from, message),
-            (Role::Follower(follower), message) if follower.leader == from => {
-                follower.on_message(member, message)
-            }
-            // The sender belongs to another epoch, or will repeat its report.
-            _ => (),
-        }
-    }
-
-    /// Reports that the disk has the start of the epoch, and all frames up to `index`.
-    pub fn on_stored(&mut self, index: Index) {
-        self.member.on_stored(index);
+    /// Reports that the disk has synced this many further records.
+    pub fn on_stored(&mut self, records: usize) {
+        self.member.on_stored(records);
         match &mut self.role {
             Role::Leader(leader) => leader.commit(&mut self.member),
             Role::Follower(follower) => follower.acknowledge(&mut self.member),
-            Role::Joiner(_) | Role::Founder(_) => unreachable!("nothing is stored between epochs"),
+            Role::Sealed => (),
         }
+    }
+
+    /// Asks for a checkpoint, unless one is being written.
+    pub fn checkpoint(&mut self) {
+        if !self.is_checkpointing() {
+            self.member.checkpoint(self.standing().clone());
+        }
+    }
+
+    pub fn is_checkpointing(&self) -> bool {
+        !self.member.checkpoints.is_empty()
+    }
+
+    /// Reports that the disk has the oldest open checkpoint.
+    pub fn on_checkpointed(&mut self) {
+        self.member.on_checkpointed();
+    }
+
+    /// Reports that the table has every key of these ranges. The node claims them once they are on its disk.
+    pub fn on_copied(&mut self, ranges: &Ranges) {
+        let mut standing = self.standing().clone();
+        standing.held |= ranges;
+        self.member.checkpoint(standing);
+    }
+
+    /// Prepares a sealed node for a copy of a log that ends with this frame. A shorter log of its own is void then.
+    pub fn prepare_copy(&mut self, until: Index, closed: &Ranges) {
+        assert!(self.is_sealed(), "a node that takes frames moves ranges");
+        if self.member.last() < until {
+            self.member.renounce(closed);
+        }
+    }
+
+    /// Rule 7. Reports that the table has these ranges as of the last commit of `source`, and adds its tail.
+    pub fn adopt(&mut self, ranges: &Ranges, source: Checkpoint, (until, is_sure): (Index, bool)) {
+        assert!(self.is_sealed(), "a node that takes frames moves ranges");
+        self.member.adopt(ranges, source, until, is_sure);
+    }
+
+    /// Returns the end of this node's log.
+    pub fn end(&self) -> Checkpoint {
+        self.member.end(self.standing().clone())
     }
 
     /// Advances the time by one tick.
     pub fn tick(&mut self) {
         self.member.tick();
-        match &mut self.role {
-            // The first member may not have known that it is the first when the last report came.
-            Role::Joiner(Some(first)) => self.member.report_to(*first),
-            Role::Leader(leader) => leader.drop_abandoned(self.member.now),
-            Role::Joiner(None) | Role::Founder(_) | Role::Follower(_) => (),
+        if let Role::Leader(leader) = &mut self.role {
+            leader.drop_abandoned(self.member.now);
         }
     }
 
-    /// Sends requests to the leader. The epoch must have begun.
+    /// Returns the members for which a frame or a request has been waiting since before the last tick.
+    pub fn laggards(&self) -> Vec<Seat> {
+        match &self.role {
+            Role::Leader(leader) => leader.laggards(&self.member),
+            Role::Follower(follower) if self.member.origin.is_stalled(self.member.now) => vec![follower.leader],
+            Role::Follower(_) | Role::Sealed => Vec::new(),
+        }
+    }
+
+    /// Sends requests to the leader, or keeps them for the next epoch.
     pub fn submit(&mut self, requests: impl IntoIterator<Item = (Language, Body, Patience<C>)>) {
         let (now, origin) = (self.member.now, &mut self.member.origin);
-        let previous = origin.last_open();
-        let add = |(language, body, patience)| origin.add(language, body, patience, now);
-        let requests = Vec::from_iter(requests.into_iter().map(add));
-        match &mut self.role {
-            Role::Leader(leader) => leader.enqueue(leader::SEAT, requests, now),
-            Role::Follower(follower) => {
-                let message = Message::Requests { previous, requests };
-                self.member.send(follower.leader, message);
-            }
-            Role::Joiner(_) | Role::Founder(_) => unreachable!("the epoch has begun"),
+        for (language, body, patience) in requests {
+            origin.add(language, body, patience, now);
         }
+        match &mut self.role {
+            Role::Leader(leader) => leader.take_own(&mut self.member),
+            Role::Follower(follower) => follower.forward(&mut self.member),
+            Role::Sealed => (),
+        }
+    }
+
+    /// Gives up all requests whose callers are waiting.
+    pub fn give_up(&mut self) {
+        let callers = self.member.origin.give_up_limited();
+        self.member.outputs.extend(callers.into_iter().map(Output::GiveUp));
     }
 
     /// Returns the number of this node's requests that have no reply yet.
     pub fn open_requests(&self) -> usize {
         self.member.origin.len()
-    }
-
-    pub fn is_leader(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
     }
 
     /// Returns true if this node leads, has requests to run, and may make a frame.
@@ -181,28 +265,12 @@ impl<C> Core<C> {
         leader.take_requests(&self.member)
     }
 
-    /// Adds the next frame to the log. `mail` has one item for each seat.
-    pub fn propose(&mut self, frame: Frame, mail: Vec<Mail>) {
+    /// Adds the next frame of this epoch to the log, as one slice for each seat. Returns false if the log is sealed.
+    pub fn propose(&mut self, slices: Vec<(Arc<Frame>, Mail)>) -> bool {
         let Role::Leader(leader) = &mut self.role else {
-            unreachable!("only the leader makes frames");
+            return false;
         };
-        leader.propose(&mut self.member, frame, mail);
-    }
-
-    /// Returns the index and the version of the last frame.
-    pub fn end(&self) -> (Index, i64) {
-        (self.member.last(), self.member.version())
-    }
-
-    fn try_to_lead(&mut self) {
-        if let Role::Founder(founder) = &self.role {
-            match founder.decide(self.member.report()) {
-                None => (),
-                Some(Ok(configuration)) => {
-                    self.role = Role::Leader(Leader::start(&mut self.member, configuration))
-                }
-                Some(Err(refusal)) => self.member.refuse(refusal),
-            }
-        }
+        leader.propose(&mut self.member, slices);
+        true
     }
 }

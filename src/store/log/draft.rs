@@ -5,12 +5,17 @@ use std::collections::{HashMap, VecDeque};
 use foldhash::fast::RandomState;
 
 use super::core::Received;
-use super::message::{Mail, Seat};
+use super::foreign::Foreign;
+use super::message::Mail;
 use crate::base::refusal::StoreError;
+use crate::protocol::databases::DATABASES;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value, first_version_at, written_at};
-use crate::store::local::{Databases, Frame, Index, Local};
+use crate::store::consensus::layout::Seat;
+use crate::store::holders::{KeyPage, Listing, closed};
+use crate::store::local::{Databases, Epoch, Frame, Index, Local};
+use crate::store::table::Count;
 
 /// What one frame changes, in a form that can be searched.
 pub(super) struct Changes {
@@ -31,34 +36,40 @@ pub(crate) struct Draft<'a> {
     pub local: &'a Local,
     /// The date at which all requests of the frame take effect, in milliseconds since 1970.
     pub time: i64,
+    /// The cluster time at which the frame was begun.
+    pub clock: i64,
     /// The changes of the earlier frames that the table may still lack, oldest first.
     tail: &'a VecDeque<Changes>,
+    foreign: &'a Foreign,
+    /// The last frame that the table had when the tail was trimmed.
+    applied: Index,
     changes: Changes,
     frame: Frame,
     mail: Vec<Mail>,
 }
 
 impl<'a> Draft<'a> {
-    /// Begins the frame after the one with this index and version. `now` is the date on the leader's clock.
+    /// Begins the frame after the one with this index and version.
     pub(super) fn new(
-        local: &'a Local,
+        (local, foreign): (&'a Local, &'a Foreign),
         tail: &'a VecDeque<Changes>,
         (last, version): (Index, i64),
-        now: i64,
-        members: usize,
     ) -> Draft<'a> {
-        let version = version.max(first_version_at(now));
+        let version = version.max(first_version_at(local.date()));
         Draft {
             local,
             time: written_at(version),
+            clock: local.clock(),
             tail,
+            foreign,
+            applied: tail.front().map_or(last, |oldest| oldest.index - 1),
             changes: Changes {
                 index: last + 1,
                 flushed: Databases::NONE,
                 entries: HashMap::default(),
             },
             frame: Frame::new(last + 1, version),
-            mail: (0..members).map(|_| Mail::default()).collect(),
+            mail: (0..foreign.epoch.size()).map(|_| Mail::default()).collect(),
         }
     }
 
@@ -68,20 +79,59 @@ impl<'a> Draft<'a> {
         self.frame.version
     }
 
-    /// Returns the entry of a key that has a value, even if the value has expired.
+    pub fn epoch(&self) -> &Epoch {
+        &self.foreign.epoch
+    }
+
+    /// Returns the index of this frame.
+    pub fn index(&self) -> Index {
+        self.frame.index
+    }
+
+    /// Rule 8. Fails if no member holds the key. It must then be neither read nor written.
+    pub fn check_open(&self, key: Key<'_>) -> Result<(), StoreError> {
+        if self.epoch().closed.contains(key.point) {
+            return Err(closed());
+        }
+        Ok(())
+    }
+
+    /// Returns the entry of an [open](Draft::check_open) key that has a value, even if the value has expired. It
+    /// blocks if it must ask a holder.
     pub fn get(&self, key: Key<'_>) -> Option<Entry> {
+        match self.changed(key) {
+            Some(entry) => entry,
+            // The tail may be being applied, but it does not touch this key.
+            None if self.epoch().held.contains(key.point) => self.local.table.read(key),
+            None => self.foreign.get(key, self.applied),
+        }
+    }
+
+    /// Fetches at once those of `keys` that [`get`](Draft::get) would fetch one by one.
+    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl FnOnce() -> Vec<K>) {
+        let epoch = self.epoch();
+        if !epoch.held.is_all() {
+            let keys = keys();
+            let is_foreign = |key: &Key<'_>| !epoch.held.contains(key.point) && !epoch.closed.contains(key.point);
+            let foreign = keys.iter().map(|key| Key::new(key.as_ref())).filter(is_foreign);
+            let missing = foreign.filter(|key| self.changed(*key).is_none());
+            self.foreign.fetch(missing.collect(), self.applied);
+        }
+    }
+
+    /// Returns what this frame or the tail has made of a key, if they touch it.
+    fn changed(&self, key: Key<'_>) -> Option<Option<Entry>> {
         // Mutation: `self.tail.len()` → `0` fails `serializable_log`.
         let tail = self.tail.iter().rev().take(self.tail.len());
         for changes in [&self.changes].into_iter().chain(tail) {
             if let Some(entry) = changes.entries.get(key.bytes) {
-                return entry.value.is_some().then(|| entry.clone());
+                return Some(entry.value.is_some().then(|| entry.clone()));
             }
             if changes.flushed.has_key(key.bytes) {
-                return None;
+                return Some(None);
             }
         }
-        // The tail may be being applied, but it does not touch this key.
-        self.local.table.read(key)
+        None
     }
 
     /// Makes room for this many more changed keys.
@@ -92,6 +142,7 @@ impl<'a> Draft<'a> {
     /// Gives a key a new entry, or deletes the key if the entry has no value.
     pub fn put(&mut self, key: Key<'_>, entry: Entry) {
         assert!(entry.version <= self.frame.version, "the frame covers it");
+        assert!(self.check_open(key).is_ok(), "a closed range never changes");
         match &entry.value {
             None => self.frame.delete(key, entry.version),
             Some(value) if value.large().is_none() => self.frame.put(key, entry.version, value),
@@ -101,23 +152,43 @@ impl<'a> Draft<'a> {
                 self.frame.put_large(key, entry.version, value, base);
             }
         }
+        if !self.epoch().held.contains(key.point) {
+            self.foreign.update(key.bytes, &entry);
+        }
         self.changes.entries.insert(key.bytes.into(), entry);
     }
 
     /// Empties databases. This must precede all other effects of the frame.
     pub fn flush(&mut self, databases: Databases) {
         assert!(self.changes.entries.is_empty(), "a flush comes first");
+        assert!(self.epoch().closed.is_empty(), "a closed range never changes");
+        self.foreign.clear();
         self.changes.flushed = databases;
         self.frame.flushed = databases;
     }
 
-    /// Waits until the table has all earlier frames. It then stays the same until this frame commits.
+    /// Waits until the tables have all earlier frames. They then stay the same until this frame commits.
     ///
     /// # Errors
-    /// Fails if those frames do not commit in time.
+    /// Fails if a range is closed, or if those frames do not commit in time.
     pub fn wait_for_tail(&self) -> Result<(), StoreError> {
+        if !self.epoch().closed.is_empty() {
+            return Err(closed());
+        }
         self.local
             .wait_until_applied(self.frame.index - 1, call_deadline())
+    }
+
+    /// Lists keys as the earlier frames have left them. Call [`wait_for_tail`](Draft::wait_for_tail) first.
+    pub fn list(&self, listing: &Listing) -> Result<KeyPage, StoreError> {
+        let at = (self.epoch(), self.frame.index - 1);
+        self.foreign.holders.list(at, listing).map_err(|e| self.foreign.fail(e))
+    }
+
+    /// Counts keys in the same way.
+    pub fn count(&self) -> Result<[Count; DATABASES], StoreError> {
+        let at = (self.epoch(), self.frame.index - 1);
+        self.foreign.holders.count(at).map_err(|e| self.foreign.fail(e))
     }
 
     /// Sends a message to the Redis port of a member, when the frame commits.

@@ -7,33 +7,43 @@
 //! ports ---- submit ----.               .---- messages ----> links
 //! links ---- messages --+               +---- frames ------> disk
 //! disk ----- stored ----+---> core -----+---- requests ----> executor (at the leader)
-//! executor - frames ----+               `---- commits -----> table, ports
-//! clock ---- ticks -----'
+//! executor - frames ----+               +---- commits -----> table, ports
+//! clock ---- ticks -----+               `---- claims ------> consensus
+//! consensus - epochs ---'
 //! ```
 
+mod epochs;
+mod links;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use log::{debug, info};
+use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 
-use super::core::{Committed, Core, Output, Patience, REQUEST_TICKS};
+use super::core::{Committed, Core, Fate, Output, Patience, REQUEST_TICKS};
 use super::executor::{Executor, Port, RunKeys};
+use super::foreign::Foreign;
 use super::link::Link;
-use super::message::{Body, Language, Message, Process};
+use super::message::{Body, Language, Message};
 use crate::base::budget::Waker;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::base::shutdown::Shutdown;
 use crate::node::Node;
+use crate::protocol::ranges::Ranges;
 use crate::protocol::types::CALL_TIMEOUT;
-use crate::rpc::stream::Stream;
-use crate::store::local::{Disk, Identity, Local, Record, Recovered};
-use crate::sys::{Condvar, Mutex, mpsc, random_bits, thread};
+use crate::store::consensus::Agreement;
+use crate::store::consensus::barrier::SealedCopy;
+use crate::store::consensus::layout::{Claim, Offer, Seat};
+use crate::store::holders::Holders;
+use crate::store::local::{Checkpoint, Disk, DiskEvents, Epoch, Frame, Index, Local, Record};
+use crate::sys::{Condvar, Mutex, mpsc, thread};
+
+pub(crate) use self::epochs::Chore;
 
 const TICK: Duration = Duration::from_millis(CALL_TIMEOUT.as_millis() as u64 / REQUEST_TICKS);
 
@@ -42,6 +52,9 @@ const HEARTBEAT_TICKS: usize = 5;
 
 /// The ticks for which a node that stops waits for its last requests. The other members may have stopped first.
 const DRAIN_TICKS: usize = 20;
+
+/// A node stops if a sync takes this long.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stack of the executor, on which scripts run.
 const EXECUTOR_STACK: usize = 8 << 20;
@@ -62,63 +75,78 @@ pub(crate) fn reply_alone(on_reply: OnReply, reply: Result<&[u8], StoreError>) {
 /// What must happen in the order of the log, but not under the lock of the core.
 enum Delivery {
     Commit(Committed<OnReply>),
-    /// The epoch has begun.
-    Start,
-    GiveUp(OnReply),
+    /// The epoch begins, and these ranges lose their rows.
+    Start(Arc<Epoch>, Ranges),
+    Skip(Index),
+    CatchUp(Arc<Frame>),
+    GiveUp(OnReply, Fate),
 }
 
 struct State {
     core: Core<OnReply>,
-    links: BTreeMap<Process, Arc<Link>>,
+    /// The core's epoch. None until the consensus has named it.
+    epoch: Option<Arc<Epoch>>,
+    links: BTreeMap<Seat, Arc<Link>>,
     deliveries: VecDeque<Delivery>,
+    /// The copy that the barrier wants from this node.
+    copy: Option<SealedCopy>,
 }
 
 pub(crate) struct Log {
     pub local: Arc<Local>,
-    pub process: Process,
-    /// The number of members.
-    pub size: usize,
+    pub holders: Arc<Holders>,
+    pub stopped: Shutdown,
+    pub disk: Option<Disk>,
     node: Node,
-    disk: Option<Disk>,
+    agreement: Arc<Agreement>,
     run_keys: RunKeys,
     port: OnceLock<Weak<dyn Port>>,
+    claim: ArcSwap<Claim>,
+    /// Is called without a lock when the claim has changed. It may block.
+    on_claim: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The lock is held for one step, which never waits.
     state: Mutex<State>,
-    /// Wakes the executor.
+    /// These wake the executor and the mover.
     has_work: Condvar,
+    has_chore: Condvar,
     /// Held while deliveries are taken and carried out, which keeps them in order. It is taken before `state`.
     delivering: Mutex<()>,
-    stopped: Shutdown,
-    failure: OnceLock<String>,
+    failure: Mutex<Option<Error>>,
 }
 
 impl Log {
-    /// Creates the log of a node that is one of `size` members. `local` has the committed frames of `recovered`.
+    /// Creates the log of a node. `local` has the committed frames of `recovered`.
     pub fn new(
-        node: Node,
-        size: usize,
+        (node, agreement, offer): (Node, Arc<Agreement>, Offer),
         local: Arc<Local>,
-        (disk, recovered): (Option<Disk>, Recovered),
+        (disk, recovered): (Option<Disk>, Checkpoint),
         run_keys: RunKeys,
     ) -> Arc<Log> {
-        Arc::new(Log {
+        let log = Log {
+            holders: Holders::new(node.clone(), local.clone()),
             local,
-            process: random_bits() as Process,
-            size,
-            node,
+            stopped: Shutdown::new(),
             disk,
+            node,
+            agreement,
             run_keys,
             port: OnceLock::new(),
+            claim: ArcSwap::from_pointee(Claim { offer, ..Claim::default() }),
+            on_claim: OnceLock::new(),
             state: Mutex::new(State {
                 core: Core::new(recovered),
+                epoch: None,
                 links: BTreeMap::new(),
                 deliveries: VecDeque::new(),
+                copy: None,
             }),
             has_work: Condvar::new(),
+            has_chore: Condvar::new(),
             delivering: Mutex::new(()),
-            stopped: Shutdown::new(),
-            failure: OnceLock::new(),
-        })
+            failure: Mutex::default(),
+        };
+        log.update_claim(&log.state.lock());
+        Arc::new(log)
     }
 
     /// Connects the node's Redis port. Call this before [`start`](Log::start).
@@ -126,22 +154,14 @@ impl Log {
         self.port.get_or_init(|| port);
     }
 
-    /// Starts the threads. The node must have joined the ring.
-    pub fn start(self: &Arc<Self>) {
+    /// Starts the threads. `on_claim` must tell the consensus that the [claim](Log::claim) has changed.
+    pub fn start(self: &Arc<Self>, on_claim: impl Fn() + Send + Sync + 'static) {
+        self.on_claim.get_or_init(|| Box::new(on_claim));
         self.spawn("log clock", Log::keep_time);
-        self.spawn("log", Log::take_role);
+        self.spawn("log executor", |log| log.execute());
         if self.disk.is_some() {
             self.spawn("log disk", Log::write_disk);
         }
-    }
-
-    /// Runs a background job on a thread of its own. It must end when its second argument is requested.
-    pub fn start_job(self: &Arc<Self>, name: &str, job: fn(&Log, &Shutdown)) {
-        self.spawn(name, move |log| job(log, &log.stopped));
-    }
-
-    pub fn is_leader(&self) -> bool {
-        self.state.lock().core.is_leader()
     }
 
     /// Returns the number of this node's requests that have no reply yet.
@@ -164,19 +184,42 @@ impl Log {
         }
     }
 
+    /// Gives up the open requests if this node refuses new ones, so that their clients can turn to another node.
+    pub fn give_up_if_refusing(&self) {
+        if self.local.check_serving().is_err() {
+            self.step(|state| state.core.give_up());
+        }
+    }
+
+    /// Returns the members that are holding up this node's frames or requests.
+    pub fn laggards(&self) -> Vec<Location> {
+        let state = self.state.lock();
+        let location = |seat| Some(state.epoch.as_ref()?.location(seat).clone());
+        state.core.laggards().into_iter().filter_map(location).collect()
+    }
+
     /// Stops serving, and ends the threads.
     pub fn stop(&self) {
-        self.local.close();
         self.stopped.request();
-        let links = Vec::from_iter(self.state.lock().links.values().cloned());
-        links.iter().for_each(|link| link.close());
+        self.local.set_refusal(Some(RefusalKind::Unavailable.because("this node is stopping")));
+        let state = self.state.lock();
+        state.links.values().for_each(|link| link.close());
+        drop(state);
         self.has_work.notify_one();
+        self.has_chore.notify_all();
         self.disk.iter().for_each(Disk::close);
     }
 
-    /// Returns why the log has stopped by itself, if it has.
+    /// Stops the node, because it cannot go on.
+    pub fn fail(&self, why: Error) {
+        self.failure.lock().get_or_insert(why);
+        self.stop();
+        self.node.endpoint().shutdown().request();
+    }
+
+    /// Takes the reason for which the log has stopped by itself, if it has.
     pub fn failure(&self) -> Option<Error> {
-        self.failure.get().cloned().map(Error::Data)
+        self.failure.lock().take()
     }
 
     /// Sends requests to the leader. They share a message. Never blocks.
@@ -211,31 +254,20 @@ impl Log {
         reply.unwrap_or_else(|_| Err(outcome_unknown()))
     }
 
-    /// Serves the link that another node has opened, until it fails. Blocks.
-    pub fn accept(self: &Arc<Self>, peer: Process, stream: Stream) -> io::Result<()> {
-        self.serve(&Link::new(peer, stream)?, Core::on_accepted);
-        Ok(())
-    }
-
-    fn spawn(self: &Arc<Self>, name: &str, run: impl FnOnce(&Arc<Log>) + Send + 'static) {
+    /// Runs a background job on a thread of its own. It must end when the log has [`stopped`](Log::stopped).
+    pub fn spawn(self: &Arc<Self>, name: &str, run: impl FnOnce(&Arc<Log>) + Send + 'static) {
         let (log, thread) = (self.clone(), thread::Builder::new().name(name.into()));
         let run = move || log.guard(|| run(&log));
         if let Err(e) = thread.stack_size(EXECUTOR_STACK).spawn(run) {
-            self.fail(format!("cannot start a thread for the log: {e}"));
+            self.fail(Error::Io(e));
         }
     }
 
     /// Stops the node if `run` panics, because an invariant of the log may no longer hold.
     fn guard(&self, run: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(run)).is_err() {
-            self.fail("a thread of the log has panicked".into());
+            self.fail(Error::Data("a thread of the log has panicked".into()));
         }
-    }
-
-    fn fail(&self, reason: String) {
-        self.failure.get_or_init(|| reason);
-        self.stop();
-        self.node.endpoint().shutdown().request();
     }
 
     fn keep_time(self: &Arc<Self>) {
@@ -243,47 +275,40 @@ impl Log {
             if self.stopped.wait_for(TICK) {
                 return;
             }
-            self.step(|state| state.core.tick());
+            let links = self.step(|state| {
+                state.core.tick();
+                Vec::from_iter(state.links.values().cloned())
+            });
             self.local.tick();
+            self.holders.answers.tick();
+            for laggard in &self.laggards() {
+                self.node.request_review(laggard);
+                if tick % HEARTBEAT_TICKS == 0 {
+                    self.node.report_slow(laggard);
+                }
+            }
             if tick % HEARTBEAT_TICKS == 0 {
-                let links = Vec::from_iter(self.state.lock().links.values().cloned());
                 for link in links {
                     link.push(Message::Heartbeat);
                     link.flush();
                 }
+            }
+            if self.disk.as_ref().is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT) {
+                self.fail(Error::Data(format!("a sync of the data directory has taken {DISK_TIMEOUT:?}")));
             }
         }
     }
 
     fn write_disk(self: &Arc<Self>) {
         let disk = self.disk.as_ref().expect("the node has a disk");
-        let on_stored = |index| self.step(|state| state.core.on_stored(index));
-        if let Err(e) = disk.run(&self.local, on_stored) {
-            self.fail(e.to_string());
+        if let Err(e) = disk.run(&self.local, &**self) {
+            self.fail(e);
         }
     }
 
-    /// Waits until the ring has all members. The one with the lowest address then leads, and the others dial it.
-    fn take_role(self: &Arc<Self>) {
-        let first = loop {
-            let ring = self.node.ring();
-            if ring.len() == self.size {
-                break ring.nodes().min().expect("the ring has this node").clone();
-            } else if self.stopped.wait_for(TICK) {
-                return;
-            }
-        };
-        if first == *self.node.location() {
-            self.lead();
-        } else {
-            self.follow(&first);
-        }
-    }
-
-    fn lead(&self) {
-        let (id, size) = (random_bits(), self.size);
-        self.step(|state| state.core.found(Identity { id, size }));
-        let mut executor = None;
+    /// Runs the requests of every epoch that this node leads.
+    fn execute(&self) {
+        let mut executor = None::<Executor<'_>>;
         loop {
             let mut state = self.state.lock();
             self.has_work.wait_while(&mut state, |state| {
@@ -292,71 +317,34 @@ impl Log {
             if self.stopped.is_requested() {
                 return;
             }
-            let (batch, end) = (state.core.take_requests(), state.core.end());
+            let epoch = state.epoch.clone().expect("a leader has an epoch");
+            let batch = state.core.take_requests();
             drop(state);
-            let new = || Executor::new(&self.local, self.run_keys, size, end);
-            let propose = |frame, mail| self.step(|state| state.core.propose(frame, mail));
-            executor
-                .get_or_insert_with(new)
-                .run(batch, self.port().as_deref(), propose);
-        }
-    }
-
-    fn follow(self: &Arc<Self>, leader: &Location) {
-        let dialer = self.node.dialer().for_slow_links();
-        loop {
-            match Link::dial(&dialer, leader, self.process) {
-                Ok(link) => self.serve(&link, Core::on_dialed),
-                Err(e) => debug!("cannot open a link to the leader: {e}"),
-            }
-            if self.stopped.wait_for(TICK) {
-                return;
+            let port = self.port();
+            executor.take_if(|it| it.foreign.epoch.id != epoch.id);
+            let executor = executor.get_or_insert_with(|| {
+                port.iter().for_each(|port| port.reset());
+                let foreign = Foreign::new(self.holders.clone(), epoch.clone());
+                Executor::new(&self.local, foreign, self.run_keys)
+            });
+            let propose = |slices| self.step_in(&epoch, |state| state.core.propose(slices)) == Some(true);
+            if executor.run(batch, port.as_deref(), &propose).is_err() {
+                self.step_in(&epoch, |state| state.core.seal());
             }
         }
     }
 
-    /// Reads from a link until it fails. The link replaces any earlier one to its peer.
-    fn serve(self: &Arc<Self>, link: &Arc<Link>, on_connected: fn(&mut Core<OnReply>, Process)) {
-        let (peer, writer) = (link.peer, link.clone());
-        self.spawn("log link", move |_| writer.write_leftovers());
-        self.guard(|| {
-            let mut replaced = None;
-            self.step(|state| {
-                replaced = state.links.insert(peer, link.clone());
-                on_connected(&mut state.core, peer);
-            });
-            replaced.iter().for_each(|earlier| earlier.close());
-            // `stop` has missed this link if it came first.
-            if self.stopped.is_requested() {
-                return;
-            }
-            let Err(e) = link.read(|messages| {
-                self.step(|state| {
-                    for message in messages {
-                        state.core.on_message(peer, message);
-                    }
-                })
-            });
-            debug!("a link of the log has ended: {e}");
-        });
-        link.close();
-        let mut state = self.state.lock();
-        if state
-            .links
-            .get(&peer)
-            .is_some_and(|it| Arc::ptr_eq(it, link))
-        {
-            state.links.remove(&peer);
-            state.core.on_disconnected(peer);
-        }
+    /// Works like [`step`](Log::step), unless the epoch is over.
+    fn step_in<T>(&self, epoch: &Epoch, input: impl FnOnce(&mut State) -> T) -> Option<T> {
+        self.step(|state| (!epoch.is_over()).then(|| input(state)))
     }
 
     /// Gives the core an input, and carries out its outputs.
-    fn step(&self, input: impl FnOnce(&mut State)) {
-        let (mut links, mut refusal) = (SmallVec::<Arc<Link>, 4>::new(), None);
+    fn step<T>(&self, input: impl FnOnce(&mut State) -> T) -> T {
+        let mut links = SmallVec::<Arc<Link>, 4>::new();
         let mut state = self.state.lock();
-        let earlier_deliveries = state.deliveries.len();
-        input(&mut state);
+        let (earlier_deliveries, revision) = (state.deliveries.len(), state.core.revision());
+        let result = input(&mut state);
         while let Some(output) = state.core.next_output() {
             match output {
                 Output::Send(peer, message) => {
@@ -365,22 +353,20 @@ impl Log {
                         links.push(link.clone());
                     }
                 }
-                Output::Start { identity, cut } => {
-                    state.deliveries.push_back(Delivery::Start);
-                    self.store(&mut state, Record::Start { identity, cut });
-                }
-                Output::Store { frame, committed } => {
-                    self.local.expect(&frame);
-                    self.store(&mut state, Record::Frame { frame, committed });
-                }
-                Output::StoreCommit(index) => self.store(&mut state, Record::Commit(index)),
+                Output::Store(record) => self.store(&mut state, record),
+                Output::Checkpoint(checkpoint) => match &self.disk {
+                    Some(disk) => disk.checkpoint(checkpoint),
+                    None => state.core.on_checkpointed(),
+                },
                 Output::Commit(slice) => state.deliveries.push_back(Delivery::Commit(slice)),
-                Output::GiveUp(caller) => state.deliveries.push_back(Delivery::GiveUp(caller)),
-                Output::Refuse(why) => refusal = Some(why),
+                Output::Skip(index) => state.deliveries.push_back(Delivery::Skip(index)),
+                Output::CatchUp(frame) => state.deliveries.push_back(Delivery::CatchUp(frame)),
+                Output::GiveUp((caller, fate)) => state.deliveries.push_back(Delivery::GiveUp(caller, fate)),
             }
         }
         // A thread that has added no delivery must not wait for other threads' deliveries. It may be an event loop.
         let must_deliver = state.deliveries.len() > earlier_deliveries;
+        let has_new_claim = state.core.revision() != revision && self.update_claim(&state);
         let has_work = state.core.has_work();
         drop(state);
         links.iter().for_each(|link| link.flush());
@@ -390,15 +376,25 @@ impl Log {
         if must_deliver {
             self.deliver();
         }
-        if let Some(refusal) = refusal {
-            self.fail(format!("cannot start the log: {refusal}"));
+        if has_new_claim {
+            self.has_chore.notify_all();
+            self.on_claim.get().inspect(|tell| tell());
         }
+        result
     }
 
     fn store(&self, state: &mut State, record: Record) {
+        match &record {
+            Record::Frame { frame, .. } => self.local.expect(frame),
+            Record::Start(start) => {
+                let epoch = state.epoch.clone().expect("a start has an epoch");
+                state.deliveries.push_back(Delivery::Start(epoch, start.emptied.clone()));
+            }
+            Record::Commit(_) => (),
+        }
         match &self.disk {
             Some(disk) => disk.append(record),
-            None => state.core.on_stored(record.last_index()),
+            None => state.core.on_stored(1),
         }
     }
 
@@ -408,12 +404,24 @@ impl Log {
         while let Some(delivery) = next() {
             match delivery {
                 Delivery::Commit(committed) => self.apply(committed),
-                Delivery::Start => {
-                    info!("the log has begun after frame {}", self.local.applied());
-                    self.local.open();
+                Delivery::Start(epoch, emptied) => {
+                    self.local.begin(epoch.clone(), &emptied);
+                    let greeting = self.port().map(|port| port.greeting());
+                    self.step_in(&epoch, |state| state.core.greet(greeting));
                 }
-                Delivery::GiveUp(on_reply) => reply_alone(on_reply, Err(outcome_unknown())),
+                Delivery::Skip(index) => self.local.skip_to(index),
+                Delivery::CatchUp(slice) => self.local.catch_up(&slice),
+                Delivery::GiveUp(on_reply, fate) => reply_alone(on_reply, Err(self.given_up(fate))),
             }
+        }
+    }
+
+    fn given_up(&self, fate: Fate) -> StoreError {
+        match fate {
+            Fate::Unknown => outcome_unknown(),
+            Fate::NotRun => self.local.check_serving().err().unwrap_or_else(|| {
+                RefusalKind::Unavailable.because("the members have not agreed on a leader within ten seconds")
+            }),
         }
     }
 
@@ -441,8 +449,30 @@ impl Log {
     }
 }
 
+impl DiskEvents for Log {
+    fn on_stored(&self, records: usize) {
+        self.step(|state| state.core.on_stored(records));
+    }
+
+    fn on_checkpoint_due(&self) {
+        self.checkpoint();
+    }
+
+    fn wait_for_table(&self) {
+        self.deliver();
+    }
+
+    fn on_checkpointed(&self, result: Result<(), Error>) {
+        match result {
+            Ok(()) => self.step(|state| state.core.on_checkpointed()),
+            Err(e) => self.fail(e),
+        }
+        self.has_chore.notify_all();
+    }
+}
+
 fn outcome_unknown() -> StoreError {
     RefusalKind::OutcomeUnknown.because(format!(
-        "a member has not answered within ten seconds; the request {MAY_HAVE_TAKEN_EFFECT}"
+        "this node has lost contact with a member; the request {MAY_HAVE_TAKEN_EFFECT}"
     ))
 }

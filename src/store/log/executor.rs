@@ -5,10 +5,14 @@
 
 use std::collections::VecDeque;
 use std::mem;
+use std::sync::Arc;
 
 use super::core::Received;
 use super::draft::{Changes, Draft};
-use super::message::{Language, Mail};
+use super::foreign::Foreign;
+use super::message::{Body, Language, Mail};
+use crate::protocol::ranges::Ranges;
+use crate::protocol::types::call_deadline;
 use crate::store::local::{Frame, Index, Local};
 
 /// Runs requests in the language of the native clients, and replies to each.
@@ -25,25 +29,42 @@ pub(crate) trait Port: Send + Sync {
 
     /// Takes a message from a frame that has committed. It must not block.
     fn receive(&self, message: &[u8]);
+
+    /// Returns what the leader of a new epoch must know about this node's clients. It must not block.
+    fn greeting(&self) -> Body;
+
+    /// Forgets at the leader all clients of an earlier epoch.
+    fn reset(&self);
 }
 
+/// Adds a frame to the log. Returns false if the log is sealed.
+pub(super) type Propose<'a> = &'a dyn Fn(Vec<(Arc<Frame>, Mail)>) -> bool;
+
+/// The frame has not been added, and the epoch must end. The origins then send their requests again.
+pub(super) struct Dropped;
+
+/// Serves one epoch.
 pub(super) struct Executor<'a> {
+    pub foreign: Foreign,
     local: &'a Local,
     run_keys: RunKeys,
-    members: usize,
+    /// The ranges of each member's slice.
+    followed: Vec<Ranges>,
     /// The index and the version of the last frame.
     end: (Index, i64),
     tail: VecDeque<Changes>,
 }
 
 impl<'a> Executor<'a> {
-    pub fn new(local: &'a Local, run_keys: RunKeys, members: usize, end: (Index, i64)) -> Self {
+    pub fn new(local: &'a Local, foreign: Foreign, run_keys: RunKeys) -> Self {
+        let layout = &foreign.epoch.layout;
         Executor {
             local,
             run_keys,
-            members,
-            end,
+            followed: layout.shares.iter().map(|it| it.followed()).collect(),
+            end: (layout.cut, layout.version),
             tail: VecDeque::new(),
+            foreign,
         }
     }
 
@@ -51,17 +72,12 @@ impl<'a> Executor<'a> {
     ///
     /// Each language gets a frame of its own, because the Redis port keeps its keys open until its frame ends. That
     /// reorders only requests of different clients.
-    pub fn run(
-        &mut self,
-        mut batch: Vec<Received>,
-        port: Option<&dyn Port>,
-        mut propose: impl FnMut(Frame, Vec<Mail>),
-    ) {
+    pub fn run(&mut self, mut batch: Vec<Received>, port: Option<&dyn Port>, propose: Propose<'_>) -> Result<(), Dropped> {
         let is_native = |it: &mut Received| it.request.language == Language::Keys;
         let native = Vec::from_iter(batch.extract_if(.., is_native));
         let (run_keys, mut has_waiters) = (self.run_keys, false);
         if !native.is_empty() {
-            self.make_frame(|draft| run_keys(draft, &native), &mut propose);
+            self.make_frame(|draft| run_keys(draft, &native), propose)?;
             let changes = self.tail.back().expect("a frame has just been made");
             has_waiters = port.is_some_and(|port| port.observe(&mut changes.keys()));
         }
@@ -71,25 +87,31 @@ impl<'a> Executor<'a> {
                 Some(port) => port.run(draft, rest),
                 None => refuse(draft, rest),
             };
-            rest = &rest[self.make_frame(run, &mut propose)..];
+            rest = &rest[self.make_frame(run, propose)?..];
         }
+        Ok(())
     }
 
-    fn make_frame<T>(
-        &mut self,
-        run: impl FnOnce(&mut Draft<'_>) -> T,
-        propose: &mut impl FnMut(Frame, Vec<Mail>),
-    ) -> T {
+    fn make_frame<T>(&mut self, run: impl FnOnce(&mut Draft<'_>) -> T, propose: Propose<'_>) -> Result<T, Dropped> {
+        if self.foreign.is_loan_due() {
+            let drained = self.local.wait_until_applied(self.end.0, call_deadline());
+            drained.map_err(|_| Dropped)?;
+            self.foreign.end_loans();
+        }
+        self.foreign.trim();
         let applied = self.local.applied();
         self.tail.retain(|changes| changes.index > applied);
-        let now = self.local.date();
-        let mut draft = Draft::new(self.local, &self.tail, self.end, now, self.members);
+        let mut draft = Draft::new((self.local, &self.foreign), &self.tail, self.end);
         let result = run(&mut draft);
         let (frame, mail, changes) = draft.finish();
         self.end = (frame.index, frame.version);
         self.tail.push_back(changes);
-        propose(frame, mail);
-        result
+        let frame = Arc::new(frame);
+        let slices = self.followed.iter().map(|ranges| frame.select(ranges));
+        if self.foreign.has_failed() || !propose(slices.zip(mail).collect()) {
+            return Err(Dropped);
+        }
+        Ok(result)
     }
 }
 

@@ -1,7 +1,7 @@
 //! `Link`: the connection between the leader and another member.
 //!
-//! The member dials the leader's Thrift port and calls `i64 open_link(1: i64 process)`, in which both sides name their
-//! processes. From then on the connection carries messages in both directions, each behind its length. Thrift's calls
+//! The member dials the leader's Thrift port and calls `open_link`, once for each epoch. From then on the connection
+//! carries messages in both directions, each behind its length. Thrift's calls
 //! and replies would allow only one frame in flight, and would give the leader no way to speak first.
 
 use std::io::{self, BufRead, BufReader, Read};
@@ -10,16 +10,16 @@ use std::net::Shutdown;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::message::{Message, Process};
+use super::message::Message;
 use crate::base::encoding::{append, decode};
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::rpc::binary::{CALL, I64, REPLY, Reader, STOP, put_header, put_i64_field};
-use crate::rpc::dialer::{Dialer, Timeouts};
+use crate::protocol::types::PEER_TIMEOUTS;
+use crate::rpc::binary::{CALL, REPLY, STOP, put_header};
+use crate::rpc::dialer::Dialer;
 use crate::rpc::stream::Stream;
+use crate::rpc::tls::stream::Incoming;
 use crate::sys::{Condvar, Mutex, send_now};
-
-pub(crate) const OPEN_LINK: &str = "open_link";
 
 /// A link is closed if it carries nothing for this long. Heartbeats keep a working link busy.
 const SILENCE: Duration = Duration::from_secs(3);
@@ -32,25 +32,12 @@ const MAX_BATCH: usize = 64;
 
 const LENGTH: usize = size_of::<u64>();
 
-/// Appends a call or a reply of [`OPEN_LINK`]. A reply has its result in field 0.
-fn put_greeting(kind: [u8; 4], sequence: [u8; 4], own: Process, bytes: &mut Vec<u8>) {
-    put_header(kind, OPEN_LINK.as_bytes(), sequence, bytes);
-    put_i64_field(u8::from(kind == CALL), own.cast_signed(), bytes);
+/// Returns a call or a reply of `open_link`, which has neither arguments nor a result.
+fn opening(kind: [u8; 4]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_header(kind, b"open_link", [0; 4], &mut bytes);
     bytes.push(STOP);
-}
-
-/// Answers a call of [`OPEN_LINK`], if `call` begins with one. Returns the caller's process and the call's length.
-pub(crate) fn accept_call(
-    call: &[u8],
-    own: Process,
-    reply: &mut Vec<u8>,
-) -> Option<(Process, usize)> {
-    let mut reader = Reader::new(call);
-    let sequence = reader.call(OPEN_LINK.as_bytes())?;
-    let peer = reader.field(I64, 1)?.i64()?;
-    reader.stop()?;
-    put_greeting(REPLY, sequence, own, reply);
-    Some((peer.cast_unsigned(), call.len() - reader.rest.len()))
+    bytes
 }
 
 /// Who is writing to the socket.
@@ -70,7 +57,6 @@ struct Outbox {
 }
 
 pub(super) struct Link {
-    pub peer: Process,
     stream: Stream,
     /// The lock is never held during a system call.
     outbox: Mutex<Outbox>,
@@ -78,10 +64,9 @@ pub(super) struct Link {
 }
 
 impl Link {
-    pub fn new(peer: Process, stream: Stream) -> io::Result<Arc<Link>> {
+    pub fn new(stream: Stream) -> io::Result<Arc<Link>> {
         stream.tcp.set_read_timeout(Some(SILENCE))?;
         Ok(Arc::new(Link {
-            peer,
             stream,
             outbox: Mutex::new(Outbox {
                 messages: Vec::new(),
@@ -92,19 +77,15 @@ impl Link {
     }
 
     /// Opens a link to the leader. Blocks for a few seconds at most.
-    pub fn dial(dialer: &Dialer, leader: &Location, own: Process) -> Result<Arc<Link>, Error> {
-        let mut stream = dialer.open(Timeouts::default(), leader)?;
-        let mut bytes = Vec::new();
-        put_greeting(CALL, [0; 4], own, &mut bytes);
-        stream.write_all(&bytes, SILENCE).map_err(Error::Io)?;
-        // The reply has the length of the call, and ends with the process and a stop.
-        stream.read_exact(&mut bytes).map_err(Error::Io)?;
-        match bytes.split_last_chunk::<9>() {
-            Some((header, [process @ .., STOP])) if header.starts_with(&REPLY) => {
-                Link::new(Process::from_be_bytes(*process), stream).map_err(Error::Io)
-            }
-            _ => Err(Error::Usage(format!("{leader} does not run the log"))),
+    pub fn dial(dialer: &Dialer, leader: &Location) -> Result<Arc<Link>, Error> {
+        let (mut stream, mut bytes) = (dialer.open(PEER_TIMEOUTS, leader)?, opening(CALL));
+        let failed = |e: io::Error| Error::of_call(leader, e.into());
+        stream.write_all(&bytes, SILENCE).map_err(failed)?;
+        stream.read_exact(&mut bytes).map_err(failed)?;
+        if bytes != opening(REPLY) {
+            return Err(Error::Usage(format!("{leader} has refused a link of the log")));
         }
+        Link::new(stream).map_err(Error::Io)
     }
 
     /// Adds a message for the next [`flush`](Link::flush).
@@ -131,7 +112,8 @@ impl Link {
                 let length = (bytes.len() - start - LENGTH) as u64;
                 bytes[start..][..LENGTH].copy_from_slice(&length.to_le_bytes());
             }
-            let Ok(sent) = send_now(&self.stream.tcp, &bytes) else {
+            let sealed = self.stream.tls.as_ref().map_or(Ok(()), |tls| tls.encrypt(&mut bytes));
+            let Ok(sent) = sealed.and_then(|()| send_now(&self.stream.tcp, &bytes)) else {
                 return self.close();
             };
             bytes.drain(..sent);
@@ -161,7 +143,8 @@ impl Link {
             let bytes = mem::take(bytes);
             outbox.writer = Writer::Busy;
             drop(outbox);
-            if self.stream.write_all(&bytes, SILENCE).is_err() {
+            // The bytes are encrypted already.
+            if Stream::new(self.stream.tcp.clone(), None).write_all(&bytes, SILENCE).is_err() {
                 return self.close();
             }
             let mut outbox = self.outbox.lock();
@@ -173,29 +156,14 @@ impl Link {
         }
     }
 
-    /// Passes on the messages that arrive, until the link fails. Those that arrive together are passed together.
-    pub fn read(&self, mut receive: impl FnMut(Vec<Message>)) -> io::Result<!> {
-        let mut input = BufReader::with_capacity(BUFFER, self.stream.clone());
-        let mut messages = Vec::new();
-        loop {
-            let mut length = [0; LENGTH];
-            input.read_exact(&mut length)?;
-            let length = u64::from_le_bytes(length);
-            let message = if let Some(bytes) = input.buffer().get(..length as usize) {
-                let message = decode(bytes);
-                input.consume(length as usize);
-                message
-            } else {
-                // The buffer grows with the bytes that arrive, and not with the length that is announced.
-                let mut bytes = Vec::new();
-                input.by_ref().take(length).read_to_end(&mut bytes)?;
-                decode(&bytes)
-            };
-            messages.push(message.map_err(io::Error::other)?);
-            if input.buffer().is_empty() || messages.len() == MAX_BATCH {
-                receive(mem::take(&mut messages));
-            }
-        }
+    /// Returns the receiving side. There must be only one.
+    pub fn reader(&self) -> Reader {
+        let plain = Stream::new(self.stream.tcp.clone(), None);
+        let input: Box<dyn Read> = match &self.stream.tls {
+            Some(tls) => Box::new(Incoming::new(tls.clone(), plain)),
+            None => Box::new(plain),
+        };
+        Reader(BufReader::with_capacity(BUFFER, input))
     }
 
     /// Ends the link, and the waits of its threads.
@@ -207,5 +175,36 @@ impl Link {
         self.needs_thread.notify_one();
         // The peer may have closed the connection already.
         let _ = self.stream.tcp.shutdown(Shutdown::Both);
+    }
+}
+
+pub(super) struct Reader(BufReader<Box<dyn Read>>);
+
+impl Reader {
+    /// Blocks until a message arrives.
+    pub fn next(&mut self) -> io::Result<Message> {
+        let (input, mut length) = (&mut self.0, [0; LENGTH]);
+        input.read_exact(&mut length)?;
+        let length = u64::from_le_bytes(length);
+        let message = if let Some(bytes) = input.buffer().get(..length as usize) {
+            let message = decode(bytes);
+            input.consume(length as usize);
+            message
+        } else {
+            // The buffer grows with the bytes that arrive, and not with the length that is announced.
+            let mut bytes = Vec::new();
+            input.by_ref().take(length).read_to_end(&mut bytes)?;
+            decode(&bytes)
+        };
+        message.map_err(io::Error::other)
+    }
+
+    /// Works like [`next`](Reader::next), and adds the messages that have arrived with the first.
+    pub fn next_batch(&mut self) -> io::Result<Vec<Message>> {
+        let mut messages = vec![self.next()?];
+        while !self.0.buffer().is_empty() && messages.len() < MAX_BATCH {
+            messages.push(self.next()?);
+        }
+        Ok(messages)
     }
 }

@@ -1,17 +1,13 @@
-//! The messages between the leader and the other members.
+//! The messages between the leader and the other members. A link carries those of one epoch.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use crate::store::local::{Frame, Identity, Index};
-
-/// Identifies one run of a node. It is drawn at random.
-pub(crate) type Process = u64;
-
-/// A member's position in the configuration. The leader has the first seat.
-pub(crate) type Seat = usize;
+use crate::store::consensus::configuration::ConfigurationId;
+use crate::store::consensus::layout::{Identity, Index, Seat};
+use crate::store::local::Frame;
 
 /// Numbers the requests of one origin, from 1 on.
 pub(crate) type Sequence = u64;
@@ -24,6 +20,8 @@ pub(crate) type Body = Arc<ByteBuf>;
 pub(crate) enum Language {
     Keys,
     Redis,
+    /// What a Redis port wants a new leader to know. It has no reply.
+    Greeting,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -39,47 +37,35 @@ pub(crate) struct Request {
 pub(crate) type Reply = Result<ByteBuf, String>;
 
 /// What a frame has for one member alone.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Mail {
     /// For the member's Redis port. They are delivered before the replies.
     pub messages: Vec<ByteBuf>,
     pub replies: Vec<(Sequence, Reply)>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Slice {
     pub frame: Arc<Frame>,
     pub mail: Mail,
 }
 
-/// What a starting node has on its disk.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
-pub(crate) struct Report {
-    /// None if the node has never been a member.
-    pub identity: Option<Identity>,
-    pub last: Index,
-    /// The last frame that the node knows to be committed.
-    pub committed: Index,
-}
-
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// Asks the first member to begin an epoch.
-    Report(Report),
-    /// Begins an epoch. The member commits its frames up to the cut, drops the others, and answers with `Stored`.
-    Start {
-        identity: Identity,
-        cut: Index,
+    /// The first message on a link. The leader says nothing before it.
+    Introduction {
+        epoch: (Identity, ConfigurationId),
+        seat: Seat,
     },
-    /// Tells a node that has restarted that the epoch has begun without it.
-    TooLate,
+    /// The sender has applied the frames up to the cut. Its greeting runs before all requests of the epoch.
+    Hello(Option<Body>),
     /// `previous` is the last earlier request that the origin still waits for, or 0.
     Requests {
         previous: Sequence,
         requests: Vec<Request>,
     },
     Append(Arc<Slice>),
-    /// The sender has stored all frames up to this one.
+    /// The sender has stored the start of the epoch, and all frames up to this one.
     Stored(Index),
     /// All members have stored the frames up to this one.
     Committed(Index),

@@ -10,7 +10,8 @@
 //! | request | What takes effect at one instant: a command, a `MULTI`, a script, a native write or transaction. |
 //! | origin | The member that a request's client is connected to. |
 //! | frame | The outcome of a batch of requests: effects on keys, messages and replies. |
-//! | slice | A member's part of a frame: the effects, and the messages and replies that are meant for it. |
+//! | holder | A member that has every key of a range of the ring. |
+//! | slice | A member's part of a frame: the effects on its ranges, and the messages and replies that are meant for it. |
 //! | tail | The frames that a member has, but does not know to be committed. |
 //! | epoch | The time of one configuration, which names the members and the leader. |
 //! | cut | The last frame that a new epoch keeps. The frames after it are dropped. |
@@ -34,17 +35,34 @@
 //!    flight, and they are stored in order.
 //! 3. **Nothing uncommitted is visible.** Tables hold only committed frames. Every reply that the leader computes
 //!    travels in a frame, even an error or a read, because it may depend on the tail.
-//! 4. **A member answers a read by itself,** once it has applied the frames that touch the keys and that were in its
+//! 4. **A holder with a lease answers a read by itself,** once it has applied the frames that touch the keys and that were in its
 //!    tail when the read arrived. [`local`](super::local) does that.
+//! 5. **Every change is one barrier,** whether a node has died, joined, left or finished a copy, or the whole cluster
+//!    restarts. Each member *seals*: it takes no more frames, and reports its last one. The
+//!    [consensus](super::consensus) chooses the next members with the cut, which is the smallest last frame of those that
+//!    stay. They commit their frames up to the cut, and drop the others. A removed member's lease has run out by then.
+//! 6. **An origin that stays knows the fate of each request.** It has happened if a frame up to the cut has its reply.
+//!    Otherwise the origin sends it again, to the next leader. An origin that was removed cannot tell.
+//! 7. **No write is acknowledged or read from one disk,** once a cluster has had three. If one holder of a range stays,
+//!    the log remains sealed until another node has copied that holder's table and tail.
+//! 8. **A range without a holder is closed** until a node that held it returns, so a key never has two histories. The
+//!    other ranges go on only if the cut is a known commit, because the absent holders may lack any later frame.
 //!
-//! The configuration is fixed: an epoch begins when all members have started, and lasts as long as any of their
-//! processes. No member can be removed behind its back, so reads need no lease. While a member is away, writes wait.
+//! ```text
+//!  proposer                             other member
+//!    |------ promised ballot, seal ------->| seals
+//!    |<----- promised ballot, seal --------|
+//!    |------ accepted members and cut ---->|
+//!    |<----- accepted ---------------------|
+//!    |------ configuration --------------->| starts, and dials the leader
+//! ```
 //!
 //! | part | job |
 //! |---|---|
 //! | `driver` | Runs the core with threads, and carries out its outputs. |
 //! | `executor` | Runs the requests at the leader. |
 //! | `draft` | Holds the frame that the leader is making. |
+//! | `foreign` | Fetches the keys that the leader does not hold. |
 //! | `link` | Carries messages between the leader and another member. |
 //! | `core` | Decides what to send, store and commit. It has no sockets, clocks, threads or files. |
 //! | `message` | Defines the messages. |
@@ -53,12 +71,13 @@ mod core;
 mod draft;
 mod driver;
 mod executor;
+mod foreign;
 mod link;
 mod message;
 
 pub(crate) use self::core::{Patience, Received};
 pub(crate) use self::draft::Draft;
-pub(crate) use self::driver::{Log, OnReply, reply_alone};
+pub(crate) use self::driver::{Chore, Log, OnReply, reply_alone};
 pub(crate) use self::executor::Port;
-pub(crate) use self::link::{OPEN_LINK, accept_call};
-pub(crate) use self::message::{Body, Language, Seat};
+pub(crate) use self::message::{Body, Language};
+pub(crate) use super::consensus::layout::Seat;

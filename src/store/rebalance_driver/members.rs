@@ -236,6 +236,7 @@ fn local_view(view: &View, routing: &Routing) -> LocalView {
             && view.rebalance().holds_store(),
         cluster_size: routing.cluster_size,
         gone: routing.declared_gone.clone(),
+        founders: BTreeSet::new(),
     }
 }
 

@@ -9,7 +9,7 @@ use crate::protocol::databases::Database;
 use crate::protocol::placement::{Placement, ProcessId};
 
 /// The counts for one database.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Count {
     /// The number of values, including expired values that have not been deleted yet.
     pub keys: i64,

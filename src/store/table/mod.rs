@@ -276,7 +276,7 @@ impl Table {
     }
 
     /// Visits all rows of a stripe in no particular order, releasing the lock at short intervals.
-    fn each_row(&self, stripe: usize, mut visit: impl FnMut(&Row<'_>)) {
+    pub(crate) fn each_row(&self, stripe: usize, mut visit: impl FnMut(&Row<'_>)) {
         for (rows, slots) in self.runs_of_slots(stripe) {
             slots
                 .filter_map(|slot| rows.row_in(slot))

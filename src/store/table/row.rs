@@ -340,7 +340,7 @@ impl<'a> Row<'a> {
     }
 
     /// Returns true if the row is counted among the keys with a value. An intent counts as its old value.
-    pub(super) fn counts_as_key(&self) -> bool {
+    pub(crate) fn counts_as_key(&self) -> bool {
         match Intent::within(self.value) {
             Some(intent) => intent.had_value(),
             None => !self.is_tombstone && !is_record(self.key),

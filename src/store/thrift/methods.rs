@@ -3,15 +3,15 @@
 
 use thrift::{ApplicationError, ApplicationErrorKind};
 
+use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
-use crate::protocol::features::FEATURE_LEVEL;
-use crate::protocol::placement::{Placement, ProcessId};
 use crate::protocol::request::{Executed, WriteReply};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
-use crate::protocol::wire::{from_update, invalid, members, to_read_result};
-use crate::store::keys::{Change, Comparison, Expected, Write};
+use crate::protocol::wire::{from_update, invalid, to_read_result};
+use crate::rpc::takeover;
+use crate::store::keys::{Attempt, Change, Comparison, Expected, Write};
 use crate::store::log_store::LogStore;
 
 /// Defines the methods that a store on the log does not have.
@@ -31,6 +31,7 @@ pub(super) fn plain<'a>(key: &'a [u8], change: Change<'a>) -> Write<'a> {
         change,
         if_version: None,
         ttl: None,
+        attempt: None,
     }
 }
 
@@ -48,15 +49,23 @@ pub(super) fn expiring<'a>(key: &'a [u8], change: Change<'a>, ttl: i64) -> Write
     }
 }
 
-/// Returns a write with the condition and the time to live of `terms`.
-pub(super) fn on_terms<'a>(key: &'a [u8], change: Change<'a>, terms: &wire::Write) -> Write<'a> {
+/// Returns a write with the condition, the time to live and the id of `terms`. It must not run after `latest`.
+pub(super) fn on_terms<'a>(key: &'a [u8], change: Change<'a>, terms: &wire::Write, latest: i64) -> Write<'a> {
+    let deadline = terms.deadline.map_or(latest, |own| own.min(latest));
     Write {
         if_version: terms.if_version,
+        attempt: terms.id.as_ref().and_then(|id| attempt(id, terms.is_retry == Some(true), deadline)),
         ..expiring(key, change, terms.ttl.unwrap_or(0))
     }
 }
 
-fn decode_write(write: &wire::Write, update: Option<Update>) -> thrift::Result<Write<'_>> {
+/// Returns None for an id whose numbers are both 0.
+fn attempt(id: &wire::WriteId, is_retry: bool, deadline: i64) -> Option<Attempt> {
+    let (origin, number) = (id.origin.unwrap_or(0), id.number.unwrap_or(0));
+    ((origin, number) != (0, 0)).then_some(Attempt { origin, number, is_retry, deadline })
+}
+
+fn decode_write(write: &wire::Write, update: Option<Update>, latest: i64) -> thrift::Result<Write<'_>> {
     let change = match (update, write.value.as_deref()) {
         (None, value) => value.map_or(Change::Delete, Change::Put),
         (Some(Update::Increment(amount)), _) => Change::Increment(amount),
@@ -66,7 +75,7 @@ fn decode_write(write: &wire::Write, update: Option<Update>) -> thrift::Result<W
     };
     let missing = || invalid("received a write without a key".into());
     let key = write.key.as_deref().ok_or_else(missing)?;
-    Ok(on_terms(key, change, write))
+    Ok(on_terms(key, change, write, latest))
 }
 
 fn decode_comparison(comparison: &wire::Comparison) -> thrift::Result<Comparison<'_>> {
@@ -169,7 +178,8 @@ impl StoreSyncHandler for LogStore {
         &self,
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let writes = writes.iter().map(|it| decode_write(it, None));
+        let latest = self.keys.latest_deadline();
+        let writes = writes.iter().map(|it| decode_write(it, None, latest));
         Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
     }
 
@@ -179,9 +189,10 @@ impl StoreSyncHandler for LogStore {
     ) -> thrift::Result<Vec<wire::WriteResult>> {
         let updates = updates.into_iter().map(from_update);
         let updates: Vec<_> = updates.collect::<Result<_, _>>().map_err(invalid)?;
+        let latest = self.keys.latest_deadline();
         let writes = updates
             .iter()
-            .map(|(write, update)| decode_write(write, *update));
+            .map(|(write, update)| decode_write(write, *update, latest));
         Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
     }
 
@@ -220,35 +231,57 @@ impl StoreSyncHandler for LogStore {
         &self,
         comparisons: Vec<wire::Comparison>,
         writes: Vec<wire::Write>,
-        _id: wire::WriteId,
+        id: wire::WriteId,
     ) -> thrift::Result<wire::TransactionResult> {
         let comparisons = comparisons.iter().map(decode_comparison);
         let mut comparisons: Vec<Comparison<'_>> = comparisons.collect::<Result<_, _>>()?;
-        let writes = writes.iter().map(|it| decode_write(it, None));
+        let latest = self.keys.latest_deadline();
+        let writes = writes.iter().map(|it| decode_write(it, None, latest));
         let mut writes: Vec<Write<'_>> = writes.collect::<Result<_, _>>()?;
         for write in &mut writes {
+            write.attempt = None;
             if let Some(version) = write.if_version.take() {
                 let (key, expected) = (write.key, Expected::Version(version));
                 comparisons.push(Comparison { key, expected });
             }
         }
         let keys = Vec::from_iter(comparisons.iter().map(|it| it.key));
-        let differing = self.keys.transact(comparisons, writes)?;
-        let key = differing.map(|position| keys[position].to_vec());
-        Ok(wire::TransactionResult::new(key.is_some(), key))
+        let differing = self.keys.transact(comparisons, writes, attempt(&id, false, latest))?;
+        let key = differing.and_then(|position| Some(keys.get(position)?.to_vec()));
+        Ok(wire::TransactionResult::new(differing.is_some(), key))
     }
 
     fn handle_topology(&self) -> thrift::Result<wire::Topology> {
-        self.local().check_serving()?;
-        let ring = self.node.ring();
-        let placement = Placement::new(ring.nodes().map(|it| ProcessId::new(it.clone(), 0)));
-        Ok(wire::Topology::new(
-            members(&placement),
-            false,
-            Vec::new(),
-            self.node.network(),
-            FEATURE_LEVEL,
-        ))
+        Ok(self.topology()?)
+    }
+
+    fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
+        Ok(self.stats(count_primary))
+    }
+
+    fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
+        Ok(self.held_copy(&key))
+    }
+
+    fn handle_retire(&self) -> thrift::Result<()> {
+        let refusal = |why| RefusalKind::Unavailable.because(format!("this node cannot retire: {why}"));
+        Ok(self.consensus.retire().map_err(refusal)?)
+    }
+
+    fn handle_report(&self, report: wire::Report) -> thrift::Result<wire::Report> {
+        let refusal = |why| RefusalKind::Unavailable.because(why);
+        Ok(self.consensus.on_request(report).map_err(refusal)?)
+    }
+
+    fn handle_open_link(&self) -> thrift::Result<()> {
+        let log = self.log.clone();
+        takeover::request(move |stream| log.accept(stream));
+        Ok(())
+    }
+
+    fn handle_ask(&self, question: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        let question = decode(&question).map_err(|e| invalid(e.to_string()))?;
+        Ok(encode(&self.log.holders.answers.answer(question, || self.log.end())?))
     }
 
     unknown! {
@@ -264,10 +297,7 @@ impl StoreSyncHandler for LogStore {
         handle_read_piece(Vec<u8>, Vec<u8>, i32, i32) -> Vec<u8>;
         handle_write_piece(Vec<u8>, Vec<u8>, i32, Vec<u8>) -> ();
         handle_write_link(wire::Write) -> wire::WriteResult;
-        handle_stats(bool) -> wire::NodeStats;
-        handle_held_copy(Vec<u8>) -> wire::HeldCopy;
         handle_forget_directories() -> ();
-        handle_retire() -> ();
         handle_replicate(wire::NodeId, Vec<wire::Copy>, i64, i64) -> wire::ReplicateResult;
         handle_wait_until_finished(i64, i64) -> bool;
         handle_recall_writes(Vec<wire::WriteId>) -> Vec<wire::WriteResult>;
@@ -275,7 +305,6 @@ impl StoreSyncHandler for LogStore {
         handle_read_chunk(Vec<u8>, Vec<u8>, i32, i32, bool) -> Vec<u8>;
         handle_wait_as_owner(Vec<u8>, i64, i32) -> wire::ReadResult;
         handle_wait_for_commits(Vec<u8>, i64, i64) -> wire::CommittedKeys;
-        handle_report(wire::Report) -> wire::Report;
         handle_rebalance_status(wire::RebalanceStatus, bool) -> wire::StatusReply;
         handle_pull(wire::Pull) -> wire::Page;
         handle_pull_writes(wire::Pull, i64) -> wire::RecentWrites;

@@ -4,12 +4,16 @@
 //! |---|---|
 //! | this file | Connects the store to the life of its node, and answers the most frequent calls. |
 //! | `methods` | Decodes all other calls, and encodes their replies. |
+//! | `status` | Reports the state of the node. |
 //! | `codec` | Reads and writes the most frequent calls without the generated code. |
 
 pub(super) mod codec;
 mod methods;
+mod status;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use self::codec::{
     increment_reply, put_fetched, put_refused, put_reply_header, split_fetch, split_increment,
@@ -17,17 +21,22 @@ use self::codec::{
 };
 use self::methods::{expiring, on_terms, plain};
 use super::keys::Change;
-use super::log::{OPEN_LINK, accept_call};
+use super::consensus::Host;
+use super::local::Disk;
 use super::log_store::LogStore;
-use crate::node::Node;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::diststore::{StoreSyncClient, TStoreSyncClient};
+use crate::node::{Node, Vitals};
 use crate::node::endpoint::Endpoint;
 use crate::protocol::SERVICE;
+use crate::protocol::ranges::Ranges;
 use crate::protocol::request::Executed;
 use crate::protocol::wire::primary_call;
 use crate::rpc::binary::{Reader, is_incomplete, put_reply};
 use crate::rpc::dispatch::FastPath;
 use crate::rpc::responder::Responder;
-use crate::rpc::takeover;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
 
 impl BaseHandler for LogStore {
@@ -44,7 +53,11 @@ impl BaseHandler for LogStore {
     }
 
     fn member_methods(&self) -> Vec<String> {
-        service_chain(&[OPEN_LINK])
+        service_chain(&["report", "open_link", "ask"])
+    }
+
+    fn local_methods(&self) -> Vec<String> {
+        service_chain(&["retire"])
     }
 
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
@@ -57,21 +70,68 @@ impl LocatorHandler for LogStore {
         &self.node
     }
 
-    fn joined(&self, _bootstrapped: bool) {
-        self.start();
+    fn may_join(&self, peer: &Location) -> Result<(), Error> {
+        // A failure is ignored here, because joining detects an unreachable peer later.
+        let Ok(stats) = self.node.dialer().call(StoreSyncClient::new, peer, |peer| peer.stats(false)) else {
+            return Ok(());
+        };
+        let (ours, theirs) = (self.log.claim().offer.replicas, stats.replicas.map(|it| it as usize));
+        // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
+        if stats.cluster_size > Some(1) && self.log.disk.is_none() {
+            Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster keeps its keys on disk, so every member needs a data directory. \
+                 Start this node with --data DIR"
+            )))
+        } else if let Some((ours, theirs)) = ours.zip(theirs).filter(|(ours, theirs)| ours != theirs) {
+            Err(Error::Usage(format!(
+                "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. Start this node \
+                 with --replicas {theirs}",
+                counted(theirs, "replica")
+            )))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn joined(&self, bootstrapped: bool) {
+        self.start(bootstrapped);
+    }
+
+    fn vitals(&self) -> Vitals {
+        Vitals {
+            sync_time: self.log.disk.as_ref().map_or(Duration::ZERO, Disk::sync_time),
+            is_transferring: self.received.load(Relaxed) > 0,
+            ..Vitals::default()
+        }
+    }
+
+    fn can_spare_member(&self, member: &Location) -> bool {
+        let (Some(status), Some(epoch)) = (self.members.agreement.lease_status(), self.local().epoch()) else {
+            return false;
+        };
+        let ring = self.node.ring();
+        let others = epoch.locations().zip(&epoch.layout.shares);
+        let others = Vec::from_iter(others.filter(|(at, _)| *at != member && ring.contains(at)));
+        let held = Ranges::from_iter(others.iter().map(|(_, share)| &share.held));
+        (&held | &epoch.closed).is_all() && !status.configuration.is_too_few(others.len())
+    }
+
+    fn declare_member_gone(&self, location: &Location) -> bool {
+        self.members.declare_gone(location) | self.node.declare_gone(location)
     }
 
     fn cleanup(&self) {
+        let handed_over = self.leave();
         // The commands in progress need the log for their results.
         if let Some(port) = self.node.endpoint().redis_server.get() {
             port.wait_for_connections();
         }
         self.log.drain();
-        self.node.leave();
+        handed_over.unwrap_or_else(|e| self.log.fail(e));
     }
 
     fn stopped(&self) {
-        self.log.stop();
+        self.stop();
     }
 }
 
@@ -86,7 +146,6 @@ impl FastPath for LogStore {
             .or_else(|| self.try_write(call, defer))
             .or_else(|| self.try_increment(call, defer))
             .or_else(|| self.try_batch(call, reply))
-            .or_else(|| self.try_open_link(call, reply))
     }
 
     fn awaits_rest(&self, call: &[u8]) -> bool {
@@ -136,8 +195,9 @@ impl LogStore {
     fn try_batch(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let mut reader = Reader::new(call);
         let batch = primary_call::read_call(&mut reader)?;
+        let latest = self.keys.latest_deadline();
         let writes = batch.writes.iter().map(|(key, value, terms)| {
-            on_terms(key, value.map_or(Change::Delete, Change::Put), terms)
+            on_terms(key, value.map_or(Change::Delete, Change::Put), terms, latest)
         });
         match self.write_each(writes.collect()) {
             Ok(results) => put_reply(
@@ -152,12 +212,5 @@ impl LogStore {
             }
         }
         Some(call.len() - reader.rest.len())
-    }
-
-    fn try_open_link(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
-        let (peer, length) = accept_call(call, self.log.process, reply)?;
-        let log = self.log.clone();
-        takeover::request(move |stream| log.accept(peer, stream));
-        Some(length)
     }
 }

@@ -148,6 +148,8 @@ fn turn_of(id: wire::WriteId, millis: i32, is_exclusive: bool) -> Turn {
     }
 }
 
+const NOT_ON_LOG: &str = "this node does not run the log";
+
 impl StoreSyncHandler for StoreHandler {
     fn handle_get(&self, key: Vec<u8>) -> thrift::Result<Vec<u8>> {
         check_read(&key).map_err(String::from)?;
@@ -510,6 +512,14 @@ impl StoreSyncHandler for StoreHandler {
             placement_id as u64,
             committed_before,
         ))
+    }
+
+    fn handle_open_link(&self) -> thrift::Result<()> {
+        Err(NOT_ON_LOG.into())
+    }
+
+    fn handle_ask(&self, _question: Vec<u8>) -> thrift::Result<Vec<u8>> {
+        Err(NOT_ON_LOG.into())
     }
 
     fn handle_mark_committed(

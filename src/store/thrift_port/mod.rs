@@ -107,6 +107,8 @@ impl BaseHandler for StoreHandler {
             "evict",
             "idle_times",
             "mark_committed",
+            "open_link",
+            "ask",
         ])
     }
 

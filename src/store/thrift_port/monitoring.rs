@@ -15,13 +15,13 @@ use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
-use crate::store::consensus::LeaseStatus;
 use crate::store::directory_claim::DirectoryClaim;
+use crate::store::node_stats;
 use crate::store::rebalance::{Phase, Reason};
 use crate::store::rebalance_driver::members::is_decision_due;
 use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
 use crate::store::store::Store;
-use crate::store::traffic::{Traffic, redis_stats};
+use crate::store::traffic::Traffic;
 use crate::sys::Mutex;
 
 /// Supplies a store's data to the HTTP server.
@@ -166,15 +166,10 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         .as_ref()
         .filter(|it| it.reason == Reason::Outdated);
     let lease_status = store.view.agreement.lease_status();
-    let votes = lease_status.as_ref().map(|it| votes(&store.view.node, it));
+    let of_node = node_stats::of_node(&store.view.node, lease_status.as_deref(), count_primary);
     let cluster_size =
         lease_status.map_or(routing.cluster_size, |it| it.configuration.cluster_size);
-    let tls = store.view.node.tls_status();
-    let expires = tls.as_ref().and_then(|tls| tls.expires);
-    let endpoint = store.view.node.endpoint();
-    let (denials, mut cut_links) = (store.view.node.denials(), store.view.node.cut_links());
-    cut_links.retain(|peer| !denials.contains_key(peer));
-    let has_history = count_primary && Traffic::is_sampled(endpoint);
+    let has_history = count_primary && Traffic::is_sampled(store.view.node.endpoint());
     wire::NodeStats {
         keys: Some(keys as i64),
         primary_keys: count_primary.then(|| primary_keys(store) as i64),
@@ -184,81 +179,30 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         serving: Some(routing.is_serving() && !store.view.node.is_out_of_service()),
         keys_received: Some(store.puller.received.load(Relaxed) as i64),
         placement_id: Some(routing.current().id() as i64),
-        server: Some(endpoint.server().stats()),
         silent: Some(silent.iter().map(Into::into).collect()),
         silent_for: Some(silent_for.map_or(0, |time| time.as_millis() as i64)),
-        superseded: Some(0),
-        cut_links: Some(cut_links.iter().map(Into::into).collect()),
         is_stopped: Some(!store.view.has_quorum()),
-        stops_on_split: Some(true),
         full_disk: store.storage.disk().full().map(String::from),
         full_memory: store.storage.full_memory().map(String::from),
         has_reserve: Some(store.storage.has_reserve()),
         is_making_room: Some(store.storage.is_making_room()),
         evicted_keys: store.evictor.evicted().map(|count| count as i64),
         keeps_tombstones_for: store.clearance.holdup(),
-        out_of_service: Some(
-            faults
-                .into_iter()
-                .map(|(member, fault)| (member.to_string(), fault))
-                .collect(),
-        ),
-        fault: store.view.node.fault(),
         outdated: outdated.map(|it| format!("{}: {it}", routing.me().location)),
         side_keys: (count_primary && !silent.is_empty()).then(|| side_keys(store, &silent) as i64),
         lacks_keys: Some(
             routing.waits_for(Reason::Keys) || store.guard.hidden.check_all_keys().is_err(),
         ),
         stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
-        certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
-        tls_warnings: tls.map(|tls| tls.warnings),
-        users_digest: Some(
-            endpoint
-                .gate
-                .users
-                .get()
-                .map(|users| users.digest())
-                .unwrap_or_default(),
-        ),
-        access_warnings: Some(
-            denials
-                .into_values()
-                .chain(endpoint.access_warnings())
-                .collect(),
-        ),
-        denials: Some(endpoint.gate.audit.recent()),
         size_warnings: Some(store.large_values.warnings()),
-        queue_warnings: None,
-        redis_refusals: Some(endpoint.redis_errors.recent()),
-        redis: if count_primary {
-            redis_stats(endpoint)
-        } else {
-            None
-        },
         history: has_history.then(|| store.traffic.history(&store.storage)),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
-        program: Some(env!("CARGO_PKG_VERSION").into()),
         missing: Some(missing.iter().map(Into::into).collect()),
         cluster_size: Some(cluster_size as i32),
         is_second_store: Some(routing.is_second_store),
         waiting: routing.wait.as_ref().map(ToString::to_string),
-        ..votes.unwrap_or_default()
-    }
-}
-
-/// Returns statistics in which only the fields about the voters are set.
-fn votes(node: &Node, status: &LeaseStatus) -> wire::NodeStats {
-    let voters = || status.configuration.voters();
-    let unreached = voters().filter(|voter| status.unreached.contains(&voter.node));
-    // The kernel proves the exit of such a voter, and without a directory it can never vote again.
-    let survives_alone =
-        voters().all(|it| !it.is_durable && node.shares_host_with(&it.node.location));
-    wire::NodeStats {
-        voters: Some(voters().count() as i32),
-        unreached_voters: Some(unreached.map(|it| (&it.node.location).into()).collect()),
-        survives_alone: Some(survives_alone),
-        ..Default::default()
+        ..of_node
     }
 }
 

@@ -209,6 +209,8 @@ impl<'a> Calls<'a> {
             }
             // This commits the copy from `replicate`, which comes earlier in the table.
             "mark_committed" => done(node.mark_committed(peer, SEQUENCE + 1))?,
+            "open_link" => is_not_on_log(node.open_link())?,
+            "ask" => is_not_on_log(node.ask(Vec::new()))?,
             "wait_until_finished" => node.wait_until_finished(generation, 1)?,
             "recall_writes" => node.recall_writes(vec![id])? == [WriteResult::new(0, false, None, false, None, None)],
             "fetch_as_owner" => node.fetch_as_owner(vec![key], placement)?[0].version == Some(version),
@@ -364,4 +366,12 @@ fn written_as_primary(reply: PrimaryReply) -> thrift::Result<bool> {
         return Err(Refused { reason, kind }.into());
     }
     Ok(written(&results))
+}
+
+/// Returns true if the handler has been reached, on a node that lacks the method's engine.
+fn is_not_on_log<T>(result: thrift::Result<T>) -> thrift::Result<bool> {
+    match result {
+        Err(thrift::Error::Application(e)) if e.message.contains("does not run the log") => Ok(true),
+        other => other.map(|_| false),
+    }
 }

@@ -1,16 +1,14 @@
-//! Tests the store on one log, with a fixed cluster.
+//! Tests how the log orders and commits writes while its members stay the same.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
-
-use thrifty_p2p::diststore::TStoreSyncClient;
 
 use super::redis::resp::{Resp, encode};
 use super::redis::transaction_workload::Ledger;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::together;
 use super::transactions::call;
-use crate::cluster::{self, Cluster, client, location};
+use crate::cluster::{Cluster, ONE_LOG, client};
 use crate::kernel::{Health, Host, Link, any, below, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::workload::transact;
@@ -18,26 +16,8 @@ use crate::workload::transact;
 /// The first host leads.
 const HOSTS: [Host; 3] = [1, 2, 3];
 
-fn start_all(cluster: &mut Cluster) {
-    cluster.start_with(1, "--bootstrap");
-    for host in [2, 3] {
-        cluster.start_with(host, &format!("-h {}", location(1)));
-    }
-}
-
-fn serves(host: Host) -> bool {
-    cluster::call(host, |node| node.topology()).is_ok()
-}
-
-fn wait_until_all_serve() {
-    assert!(eventually(ms(60_000), || HOSTS.into_iter().all(serves)));
-}
-
-fn three_members(more: &str) -> Cluster {
-    let mut cluster = Cluster::new(&format!("{OPTIONS} --log-members 3 {more}"));
-    start_all(&mut cluster);
-    wait_until_all_serve();
-    cluster
+pub(super) fn three_members(more: &str) -> Cluster {
+    Cluster::of(3, &format!("{OPTIONS} {ONE_LOG} {more}"))
 }
 
 /// Keeps delaying, dropping and breaking the links between the members. What a broken link has lost is repeated.
@@ -182,45 +162,13 @@ fn the_log_keeps_every_acknowledged_write_through_power_cuts() {
                 }
                 last
             });
-            start_all(&mut cluster);
-            wait_until_all_serve();
+            HOSTS.iter().for_each(|host| cluster.start(*host));
+            cluster.settle();
             let read = |host| Resp::new(&connect(host)).pipeline(&["INCRBY n 0", "LLEN l"]);
             let found = HOSTS.map(read).concat();
             assert!(found.iter().all(|it| *it == found[0]), "{found:?}");
             assert!(found[0][1..].parse().ok() >= acknowledged.into_iter().max().unwrap());
         }
-    });
-}
-
-#[test]
-fn the_log_does_not_begin_if_a_member_has_lost_its_disk() {
-    simulate_seeds(3, |seed| {
-        let mut cluster = three_members("--data");
-        assert_eq!(call(2, "SET k v"), "+OK");
-        HOSTS.iter().for_each(|host| cluster.kill(*host));
-        let lost = HOSTS[seed as usize % 3];
-        cluster.move_disk(lost, 9);
-        start_all(&mut cluster);
-        assert_ne!(cluster.wait_for_end(1), 0);
-        assert!(!HOSTS.into_iter().any(serves));
-        HOSTS.iter().for_each(|host| cluster.kill(*host));
-        cluster.replace_disk(lost);
-        cluster.move_disk(9, lost);
-        start_all(&mut cluster);
-        wait_until_all_serve();
-        assert_eq!(HOSTS.map(|host| call(host, "GET k")), ["\"v"; 3]);
-    });
-}
-
-#[test]
-fn a_member_that_restarts_alone_does_not_serve_its_empty_table_from_the_log() {
-    simulate(2, || {
-        let mut cluster = three_members("");
-        assert_eq!(call(1, "SET k v"), "+OK");
-        cluster.kill(3);
-        cluster.start(3);
-        assert_ne!(cluster.wait_for_end(3), 0);
-        assert_eq!(call(2, "GET k"), "\"v");
     });
 }
 

@@ -35,6 +35,7 @@ mod local_reads;
 mod lock_queues;
 mod locks;
 mod log;
+mod log_barriers;
 mod lost_majorities;
 mod mixed;
 mod moves;

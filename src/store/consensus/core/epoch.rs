@@ -74,7 +74,7 @@ impl Core {
         self.leases = Leases::new(now);
         self.rest = Rest::new(now);
         self.served_placement.clear();
-        self.waiting = None;
+        (self.waiting, self.obstacle) = (None, None);
     }
 
     /// Gives the member `to` a grant (a short-lived promise not to help remove it), if that is allowed.
@@ -99,7 +99,7 @@ impl Core {
     }
 
     /// Makes all the progress that is possible now: works on the next decision, and renews the lease.
-    pub(super) fn advance(&mut self, now: u64, random: u64) {
+    pub(in crate::store::consensus) fn advance(&mut self, now: u64, random: u64) {
         // Once this node has announced its exit or is out of service, the others may remove it without waiting
         // for its lease to expire. So it must not obtain a lease.
         if self.is_exiting || self.view.is_out_of_service {
@@ -125,23 +125,28 @@ impl Core {
         let own_report = self.report(now);
         let plan = self.plan(now, &own_report);
         if current.is_dormant() {
-            return plan.first();
+            return match self.claim {
+                Some(_) => self.found(&plan, random),
+                None => plan.first(),
+            };
         }
-        if current.member(me).is_none() {
-            // Only members propose. But if an operator has declared all of them gone, nobody is left to do so.
-            if self.are_all_members_declared() && self.goes_first(now, &plan) {
-                return plan.next();
-            }
-            return None;
-        }
-        let wanted = plan.next();
+        let (wanted, obstacle) = self.succeed(&plan);
+        let is_member = current.member(me).is_some();
+        // Only members propose. But if an operator has declared all of them gone, nobody is left to do so.
+        let decides_alone =
+            !is_member && self.are_all_members_declared() && self.goes_first(now, &plan);
         let voters = plan.reports.iter().map(|report| report.sender.voter);
         let rank = voters
             .filter(|voter| *voter < me && current.member(*voter).is_some())
             .count() as u64;
+        self.obstacle = obstacle;
+        if !is_member {
+            return wanted.filter(|_| decides_alone);
+        }
         // After accepting a configuration, this node gives no grants until a decision is made. So it must
         // press for a decision even if it no longer wants a change, or the members' leases could run out.
-        let needs_decision = wanted.is_some() || self.paxos.accepted.is_some();
+        let needs_decision =
+            wanted.is_some() || self.obstacle.is_some() || self.paxos.accepted.is_some();
         // Without a quorum a ballot cannot succeed, and would only drive the round number up.
         if needs_decision && self.had_quorum_at == now {
             self.begin_ballot_in_turn(now, rank, random);

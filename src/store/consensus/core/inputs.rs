@@ -93,7 +93,7 @@ impl Core {
         random: u64,
     ) {
         let sender = &reply.sender;
-        if self.is_second_process(now, sender) {
+        if self.is_second_process(now, sender) || self.is_of_other_store(reply) {
             return;
         }
         self.merge_report(now, reply, Direction::Reply, random);
@@ -236,7 +236,7 @@ impl Core {
     fn merge_report(&mut self, now: u64, report: &Report, direction: Direction, random: u64) {
         let sender = &report.sender;
         // A node can reach itself under another address, and must not count itself as a second voter.
-        if sender.voter == self.me.voter {
+        if sender.voter == self.me.voter || self.is_of_other_store(report) {
             return;
         }
         // A copy of a directory reports that its original has exited. Until gossip has corrected that, the original

@@ -97,11 +97,12 @@ impl BlockWriter {
     }
 }
 
-/// Passes the values in a file to `visit`, and returns the bytes of their blocks. A torn last block is ignored.
+/// Passes the values in a file to `visit`, and returns the bytes of their blocks. A torn last block is ignored, and
+/// the flag is true then.
 pub(super) fn read<T: DeserializeOwned>(
     path: &Path,
     mut visit: impl FnMut(T) -> io::Result<()>,
-) -> io::Result<u64> {
+) -> io::Result<(u64, bool)> {
     let (mut input, mut offset) = (BufReader::new(File::open(path)?), 0);
     let mut take = |length: u64, bytes: &mut Vec<u8>| {
         bytes.clear();
@@ -131,8 +132,9 @@ pub(super) fn read<T: DeserializeOwned>(
             "{path} is damaged at byte {offset}"
         )));
     }
-    if bytes.iter().any(|byte| *byte != 0) {
+    let is_torn = bytes.iter().any(|byte| *byte != 0);
+    if is_torn {
         warn!("ignoring the incomplete last block of {path}, at byte {offset}");
     }
-    Ok(offset)
+    Ok((offset, is_torn))
 }

@@ -1,42 +1,32 @@
 //! Reads a data directory: its snapshot, and then its journals.
 
-use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use super::record::{Identity, Record};
-use super::{blocks, snapshot};
-use crate::store::local::frame::{Frame, Index};
+use super::record::{Checkpoint, Record};
+use super::{LOCK, blocks, snapshot};
+use crate::store::local::Index;
 use crate::store::table::Table;
 use crate::sys::sync_data;
 
 const JOURNAL: &str = "journal-";
 
-/// The end of a node's log when it starts. The default describes a node without data.
-#[derive(Default)]
-pub(crate) struct Recovered {
-    /// None if the node has never been a member.
-    pub identity: Option<Identity>,
-    /// The last frame that is known to be committed, and its version. The table has the frames up to it.
-    pub committed: Index,
-    pub version: i64,
-    pub tail: VecDeque<Arc<Frame>>,
-}
+/// The files of a directory besides its journals. The consensus writes the first two.
+const OTHER_FILES: [&str; 6] = ["promises", "promises.new", LOCK, snapshot::NAME, snapshot::UNFINISHED, "lost+found"];
 
 pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{JOURNAL}{number}"))
 }
 
 /// Returns the numbers of the journals, in order. Fails if the directory has a file that does not belong there.
-pub(super) fn list_journals(directory: &Path, lock: &str) -> io::Result<Vec<u64>> {
+pub(super) fn list_journals(directory: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = Vec::new();
     for file in fs::read_dir(directory)? {
         let name = file?.file_name().display().to_string();
         if let Some(Ok(number)) = name.strip_prefix(JOURNAL).map(str::parse) {
             numbers.push(number);
-        } else if ![lock, snapshot::NAME, snapshot::UNFINISHED, "lost+found"].contains(&&*name) {
+        } else if !OTHER_FILES.contains(&&*name) {
             return Err(io::Error::other(format!("{name} is not a file of the log")));
         }
     }
@@ -49,16 +39,15 @@ pub(super) fn recover(
     directory: &Path,
     table: &Table,
     journals: &[u64],
-) -> io::Result<(Recovered, u64)> {
+) -> io::Result<(Checkpoint, u64)> {
     let mut replay = Replay {
         table,
         snapshot_end: 0,
-        log: Recovered::default(),
+        log: Checkpoint::default(),
     };
     let (mut first_journal, mut bytes) = (1, 0);
     if let Some((header, until)) = snapshot::read(directory, table)? {
-        replay.log.identity = Some(header.identity);
-        (replay.log.committed, replay.log.version) = (header.after, header.version);
+        replay.log = header.checkpoint;
         (replay.snapshot_end, first_journal) = (until, header.first_journal);
         if !journals.contains(&first_journal) {
             return Err(incomplete());
@@ -70,9 +59,12 @@ pub(super) fn recover(
             return Err(incomplete());
         }
         let path = journal(directory, *number);
-        bytes += blocks::read(&path, |records: Vec<Record>| {
+        let (length, is_torn) = blocks::read(&path, |records: Vec<Record>| {
             records.into_iter().try_for_each(|it| replay.add(it))
         })?;
+        bytes += length;
+        // Damage to a block that was synced and acknowledged looks the same as a tear.
+        replay.log.standing.is_sure &= !is_torn;
         // The last process may have ended before its sync, and this one is about to report these frames as stored.
         sync_data(&File::open(path)?)?;
     }
@@ -85,16 +77,21 @@ struct Replay<'a> {
     table: &'a Table,
     /// The last frame of which the snapshot may have effects.
     snapshot_end: Index,
-    log: Recovered,
+    log: Checkpoint,
 }
 
 impl Replay<'_> {
     fn add(&mut self, record: Record) -> io::Result<()> {
         match record {
-            Record::Start { identity, cut } => {
-                self.commit_until(cut)?;
-                self.log.identity = Some(identity);
-                self.log.tail.clear();
+            Record::Start(start) => {
+                self.commit_until(start.keep)?;
+                self.table.remove_ranges(&start.emptied);
+                self.log = Checkpoint {
+                    standing: start.standing,
+                    committed: start.cut,
+                    version: start.version,
+                    tail: Default::default(),
+                };
             }
             Record::Frame { frame, committed } => {
                 self.commit_until(committed)?;
@@ -112,7 +109,8 @@ impl Replay<'_> {
         while self.log.committed < index {
             let frame = self.log.tail.pop_front().ok_or_else(incomplete)?;
             // The base of a patch is missing if the snapshot shows its key after a later write.
-            if frame.apply(self.table).lacks_base && frame.index > self.snapshot_end {
+            let outcome = frame.apply(self.table, &self.log.standing.held);
+            if outcome.lacks_base && frame.index > self.snapshot_end {
                 return Err(incomplete());
             }
             (self.log.committed, self.log.version) = (frame.index, frame.version);

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use super::blocks::BlockWriter;
 use super::snapshot::{self, Header};
-use super::{Disk, Identity, Record, recovery};
+use super::{Checkpoint, Disk, Record, Standing, Start, recovery};
 use crate::base::rng::Rng;
 use crate::protocol::collections::{Collection, Contents, Kind, to_flat};
 use crate::protocol::placement::Key;
+use crate::protocol::ranges::Ranges;
 use crate::protocol::versions::Value;
 use crate::store::local::{Databases, Frame, Index};
 use crate::store::table::Table;
 
-const IDENTITY: Identity = Identity { id: 7, size: 1 };
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
 
 /// Returns random frames, and the table that they leave. Most of them patch large lists.
@@ -38,7 +38,7 @@ fn frames(count: Index, random: &mut Rng) -> (Vec<Arc<Frame>>, Table) {
                 frame.put_large(key, version, &value, before.as_ref().and_then(Value::large));
             }
         }
-        frame.apply(&table);
+        frame.apply(&table, &Ranges::all());
         Arc::new(frame)
     };
     ((1..=count).map(next).collect(), table)
@@ -62,9 +62,12 @@ fn write_journal(path: &Path, number: u64, records: impl Iterator<Item = Record>
     ends.collect()
 }
 
+fn standing() -> Standing {
+    Standing { held: Ranges::all(), is_sure: true, ..Standing::default() }
+}
+
 fn start(cut: Index) -> Record {
-    let identity = IDENTITY;
-    Record::Start { identity, cut }
+    Record::Start(Box::new(Start { standing: standing(), keep: cut, cut, version: cut as i64, emptied: Ranges::NONE }))
 }
 
 fn stored(frames: &[Arc<Frame>]) -> impl Iterator<Item = Record> {
@@ -81,14 +84,12 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
         let ((frames, expected), shown) = (frames(40, &mut random), Table::default());
         for key in KEYS.map(Key::new) {
             let (table, instant) = (Table::default(), 10 + random.below(21));
-            frames[..instant].iter().for_each(|it| _ = it.apply(&table));
+            frames[..instant].iter().for_each(|it| _ = it.apply(&table, &Ranges::all()));
             table.read(key).map(|entry| shown.apply(key, entry));
         }
         let header = Header {
-            identity: IDENTITY,
             first_journal: 2,
-            after: 10,
-            version: 10,
+            checkpoint: Checkpoint { standing: standing(), committed: 10, version: 10, ..Checkpoint::default() },
         };
         snapshot::write(directory.path(), &shown, header, || 30).unwrap();
         write_journal(
@@ -136,8 +137,8 @@ fn a_changed_byte_is_a_tear_in_the_last_block_and_damage_anywhere_else() {
         bytes[position] ^= 1;
         fs::write(recovery::journal(path, 1), bytes).unwrap();
         let opened = Disk::open(path, &Table::default());
-        let last = opened.map(|(_, it)| it.committed + it.tail.len() as Index);
-        assert_eq!(last.ok(), (position >= ends[1]).then_some(1), "{position}");
+        let last = opened.map(|(_, it)| (it.committed + it.tail.len() as Index, it.standing.is_sure));
+        assert_eq!(last.ok(), (position >= ends[1]).then_some((1, false)), "{position}");
     }
 }
 

@@ -1,17 +1,43 @@
 //! `Follower`: a member that stores and commits what the leader sends.
 
 use super::member::Member;
-use crate::store::log::message::{Message, Process};
+use crate::store::consensus::layout::Seat;
+use crate::store::log::message::{Body, Message};
 
+#[derive(Clone)]
 pub(super) struct Follower {
-    pub leader: Process,
+    pub leader: Seat,
+    /// None until the table has the start of the epoch.
+    hello: Option<Message>,
 }
 
 impl Follower {
-    /// Sends again what the last link may have lost.
-    pub fn on_connected<C>(&self, member: &mut Member<C>) {
+    pub fn new(leader: Seat) -> Follower {
+        let hello = None;
+        Follower { leader, hello }
+    }
+
+    pub fn greet<C>(&mut self, member: &mut Member<C>, greeting: Option<Body>) {
+        self.hello = Some(Message::Hello(greeting));
+        self.repeat(member);
+    }
+
+    /// Sends all that the leader may lack, because it is new or a link has ended.
+    pub fn repeat<C>(&self, member: &mut Member<C>) {
         self.acknowledge(member);
-        member.send(self.leader, member.origin.repetition());
+        if let Some(hello) = &self.hello {
+            member.send(self.leader, hello.clone());
+            let (previous, requests) = (0, member.origin.send_all());
+            member.send(self.leader, Message::Requests { previous, requests });
+        }
+    }
+
+    /// Sends the requests that are new.
+    pub fn forward<C>(&self, member: &mut Member<C>) {
+        if self.hello.is_some() {
+            let (previous, requests) = member.origin.send_new();
+            member.send(self.leader, Message::Requests { previous, requests });
+        }
     }
 
     pub fn acknowledge<C>(&self, member: &mut Member<C>) {
@@ -34,7 +60,7 @@ impl Follower {
                 );
                 member.commit_until(index);
             }
-            // A repeated start or slice is known already. A slice after a gap comes again over the next link.
+            // A repeated slice is known already. A slice after a gap comes again over the next link.
             _ => (),
         }
     }

@@ -1,16 +1,14 @@
 //! `Leader`: the member that orders the requests, sends the frames, and decides when they commit.
 
 use std::collections::VecDeque;
+use std::mem;
 use std::sync::Arc;
 
-use super::founder::Configuration;
 use super::member::Member;
 use super::origin::{REQUEST_TICKS, Ticks};
-use crate::store::local::{Frame, Identity, Index};
-use crate::store::log::message::{Mail, Message, Process, Request, Seat, Sequence, Slice};
-
-/// The leader's own seat.
-pub(super) const SEAT: Seat = 0;
+use crate::store::consensus::layout::{Index, Layout, Seat};
+use crate::store::local::Frame;
+use crate::store::log::message::{Body, Language, Mail, Message, Request, Sequence, Slice};
 
 /// The leader takes no requests while this many frames are in flight. Those that arrive meanwhile share a frame.
 const WINDOW: Index = 4;
@@ -22,15 +20,18 @@ const MIN_BATCH: usize = 4 << 10;
 const MAX_BATCH: usize = 1 << 20;
 
 /// A request that the leader has to run.
+#[derive(Clone)]
 pub(crate) struct Received {
     pub origin: Seat,
     pub request: Request,
     arrived: Ticks,
 }
 
-/// What the leader knows about another member.
+/// What the leader knows about a member.
+#[derive(Clone, Default)]
 struct Progress {
-    process: Process,
+    has_greeted: bool,
+    is_linked: bool,
     /// The last frame that the member has stored. None until it has stored the start of the epoch.
     stored: Option<Index>,
     /// The member's slices after that frame.
@@ -39,61 +40,50 @@ struct Progress {
     last_request: Sequence,
 }
 
+#[derive(Clone)]
 pub(super) struct Leader {
-    identity: Identity,
-    cut: Index,
-    /// The members in the seats from 1 on.
-    followers: Vec<Progress>,
+    seat: Seat,
+    /// By seat. Of the leader's own entry, only `has_greeted` is used.
+    members: Vec<Progress>,
     queue: VecDeque<Received>,
 }
 
 impl Leader {
-    pub fn start<C>(member: &mut Member<C>, configuration: Configuration) -> Leader {
-        let (identity, cut) = (configuration.identity, configuration.cut);
-        member.start(identity, cut);
-        let mut followers = Vec::new();
-        for process in configuration.followers {
-            member.send(process, Message::Start { identity, cut });
-            followers.push(Progress {
-                process,
-                stored: None,
-                unconfirmed: VecDeque::new(),
-                last_request: 0,
-            });
-        }
+    pub fn new(layout: &Layout) -> Leader {
         Leader {
-            identity,
-            cut,
-            followers,
+            seat: layout.leader,
+            members: vec![Progress::default(); layout.shares.len()],
             queue: VecDeque::new(),
         }
     }
 
-    /// Sends again what the last link to a member may have lost.
-    pub fn on_connected<C>(&self, member: &mut Member<C>, peer: Process) {
-        let Some(follower) = self.followers.iter().find(|it| it.process == peer) else {
-            return;
-        };
-        // A member that has not started must not hear of a commit, and there is none after the cut yet.
-        if follower.stored.is_none() {
-            let (identity, cut) = (self.identity, self.cut);
-            return member.send(peer, Message::Start { identity, cut });
-        }
-        member.send(peer, Message::Committed(member.committed));
-        for slice in &follower.unconfirmed {
-            member.send(peer, Message::Append(slice.clone()));
+    pub fn greet<C>(&mut self, member: &mut Member<C>, greeting: Option<Body>) {
+        self.on_hello(self.seat, greeting, member.now);
+        self.take_own(member);
+    }
+
+    /// Takes the new requests of the leader's own clients.
+    pub fn take_own<C>(&mut self, member: &mut Member<C>) {
+        let (_, requests) = member.origin.send_new();
+        self.enqueue(self.seat, requests, member.now);
+    }
+
+    pub fn on_link<C>(&mut self, member: &mut Member<C>, peer: Seat, is_open: bool) {
+        let follower = &mut self.members[peer];
+        follower.is_linked = is_open;
+        // The last link may have lost these.
+        if is_open {
+            member.send(peer, Message::Committed(member.committed));
+            for slice in &follower.unconfirmed {
+                member.send(peer, Message::Append(slice.clone()));
+            }
         }
     }
 
-    pub fn on_message<C>(&mut self, member: &mut Member<C>, from: Process, message: Message) {
-        let Some(position) = self.followers.iter().position(|it| it.process == from) else {
-            if let Message::Report(_) = message {
-                member.send(from, Message::TooLate);
-            }
-            return;
-        };
-        let follower = &mut self.followers[position];
+    pub fn on_message<C>(&mut self, member: &mut Member<C>, from: Seat, message: Message) {
+        let follower = &mut self.members[from];
         match message {
+            Message::Hello(greeting) => self.on_hello(from, greeting, member.now),
             Message::Stored(index) => {
                 assert!(index <= member.last(), "only the leader makes frames");
                 follower.stored = follower.stored.max(Some(index));
@@ -113,13 +103,26 @@ impl Leader {
                 if let Some(last) = requests.last() {
                     follower.last_request = last.sequence;
                 }
-                self.enqueue(position + 1, requests, member.now);
+                self.enqueue(from, requests, member.now);
             }
             _ => (),
         }
     }
 
-    pub fn enqueue(&mut self, origin: Seat, requests: Vec<Request>, arrived: Ticks) {
+    fn on_hello(&mut self, origin: Seat, greeting: Option<Body>, arrived: Ticks) {
+        let is_first = !mem::replace(&mut self.members[origin].has_greeted, true);
+        if is_first && let Some(body) = greeting {
+            let request = Request {
+                sequence: 0,
+                language: Language::Greeting,
+                body,
+                is_lasting: true,
+            };
+            self.queue.push_front(Received { origin, request, arrived });
+        }
+    }
+
+    fn enqueue(&mut self, origin: Seat, requests: Vec<Request>, arrived: Ticks) {
         self.queue
             .extend(requests.into_iter().map(|request| Received {
                 origin,
@@ -135,10 +138,20 @@ impl Leader {
     }
 
     pub fn has_work<C>(&self, member: &Member<C>) -> bool {
-        // A member that has not stored the start may still have other frames after the cut. If it restarted with
-        // those, it would report them as if they were the new ones.
-        let has_begun = self.stored_by_all(member).is_some();
-        has_begun && !self.queue.is_empty() && member.last() - member.committed < WINDOW
+        // A frame cannot commit while a link is down, and might hand an item to a member that has died.
+        let is_ready = |(_, it): (Seat, &Progress)| it.has_greeted && it.is_linked;
+        !self.queue.is_empty()
+            && member.last() - member.committed < WINDOW
+            // An absent member is trusted to have begun every epoch in which a frame was made.
+            && self.stored_by_all(member).is_some()
+            && self.members[self.seat].has_greeted
+            && self.followers().all(is_ready)
+    }
+
+    pub fn laggards<C>(&self, member: &Member<C>) -> Vec<Seat> {
+        let overdue = Some(member.last_at_ticks[0].min(member.last()));
+        let laggards = self.followers().filter(|(_, it)| it.stored < overdue || !it.is_linked);
+        laggards.map(|(seat, _)| seat).collect()
     }
 
     pub fn take_requests<C>(&mut self, member: &Member<C>) -> Vec<Received> {
@@ -157,19 +170,16 @@ impl Leader {
         batch
     }
 
-    pub fn propose<C>(&mut self, member: &mut Member<C>, frame: Frame, mail: Vec<Mail>) {
+    pub fn propose<C>(&mut self, member: &mut Member<C>, slices: Vec<(Arc<Frame>, Mail)>) {
         assert!(self.stored_by_all(member).is_some(), "all have started");
-        assert_eq!(mail.len(), self.identity.size, "every member gets a slice");
-        let frame = Arc::new(frame);
-        for (seat, mail) in mail.into_iter().enumerate() {
-            let frame = frame.clone();
+        assert_eq!(slices.len(), self.members.len(), "every member gets a slice");
+        for (seat, (frame, mail)) in slices.into_iter().enumerate() {
             let slice = Arc::new(Slice { frame, mail });
-            if seat == SEAT {
+            if seat == self.seat {
                 member.append(slice);
             } else {
-                let follower = &mut self.followers[seat - 1];
-                follower.unconfirmed.push_back(slice.clone());
-                member.send(follower.process, Message::Append(slice));
+                self.members[seat].unconfirmed.push_back(slice.clone());
+                member.send(seat, Message::Append(slice));
             }
         }
     }
@@ -179,17 +189,22 @@ impl Leader {
         if let Some(index) = self.stored_by_all(member)
             && index > member.committed
         {
-            for follower in &self.followers {
-                member.send(follower.process, Message::Committed(index));
+            for (seat, _) in self.followers() {
+                member.send(seat, Message::Committed(index));
             }
             member.commit_until(index);
         }
     }
 
+    fn followers(&self) -> impl Iterator<Item = (Seat, &Progress)> {
+        let members = self.members.iter().enumerate();
+        members.filter(|(seat, _)| *seat != self.seat)
+    }
+
     /// Returns the last frame that all members have stored, or None if one of them has not started.
     fn stored_by_all<C>(&self, member: &Member<C>) -> Option<Index> {
-        let others = self.followers.iter().map(|follower| follower.stored);
-        // Mutation: `others.fold(member.stored, Ord::min)` → `others.max().flatten().min(member.stored)`
+        let others = self.followers().map(|(_, follower)| follower.stored);
+        // Mutation: `others.fold(member.stored, Ord::min)` → `others.fold(None, Ord::max).min(member.stored)`
         // fails `serializable_log`.
         others.fold(member.stored, Ord::min)
     }

@@ -733,6 +733,23 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def open_link(self):
+        """
+        On the log: turns this connection into a link between a member and its leader, once the reply is sent.
+
+        """
+        pass
+
+    def ask(self, question):
+        """
+        On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
+
+        Parameters:
+         - question
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -2970,6 +2987,70 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
         iprot.readMessageEnd()
         return
 
+    def open_link(self):
+        """
+        On the log: turns this connection into a link between a member and its leader, once the reply is sent.
+
+        """
+        self.send_open_link()
+        self.recv_open_link()
+
+    def send_open_link(self):
+        self._oprot.writeMessageBegin('open_link', TMessageType.CALL, self._seqid)
+        args = open_link_args()
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_open_link(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = open_link_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
+    def ask(self, question):
+        """
+        On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
+
+        Parameters:
+         - question
+
+        """
+        self.send_ask(question)
+        return self.recv_ask()
+
+    def send_ask(self, question):
+        self._oprot.writeMessageBegin('ask', TMessageType.CALL, self._seqid)
+        args = ask_args()
+        args.question = question
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_ask(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = ask_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        if result.success is not None:
+            return result.success
+        if result.refused is not None:
+            raise result.refused
+        raise TApplicationException(TApplicationException.MISSING_RESULT, "ask failed: unknown result")
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -3032,6 +3113,8 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["evict"] = Processor.process_evict
         self._processMap["idle_times"] = Processor.process_idle_times
         self._processMap["mark_committed"] = Processor.process_mark_committed
+        self._processMap["open_link"] = Processor.process_open_link
+        self._processMap["ask"] = Processor.process_ask
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -4513,6 +4596,55 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("mark_committed", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_open_link(self, seqid, iprot, oprot):
+        args = open_link_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = open_link_result()
+        try:
+            self._handler.open_link()
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("open_link", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_ask(self, seqid, iprot, oprot):
+        args = ask_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = ask_result()
+        try:
+            result.success = self._handler.ask(args.question)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except Refused as refused:
+            msg_type = TMessageType.REPLY
+            result.refused = refused
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("ask", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -7385,6 +7517,75 @@ class mark_committed_result(TBase):
 
 all_structs.append(mark_committed_result)
 mark_committed_result.thrift_spec = (
+)
+
+
+class open_link_args(TBase):
+    thrift_spec = None
+
+    __slots__ = (
+    )
+
+all_structs.append(open_link_args)
+open_link_args.thrift_spec = (
+)
+
+
+class open_link_result(TBase):
+    thrift_spec = None
+
+    __slots__ = (
+    )
+
+all_structs.append(open_link_result)
+open_link_result.thrift_spec = (
+)
+
+
+class ask_args(TBase):
+    """
+    Attributes:
+     - question
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'question',
+    )
+
+
+    def __init__(self, question = None,):
+        self.question = question
+all_structs.append(ask_args)
+ask_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'question', 'BINARY', None, ),  # 1
+)
+
+
+class ask_result(TBase):
+    """
+    Attributes:
+     - success
+     - refused
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'success',
+        'refused',
+    )
+
+
+    def __init__(self, success = None, refused = None,):
+        self.success = success
+        self.refused = refused
+all_structs.append(ask_result)
+ask_result.thrift_spec = (
+    (0, TType.STRING, 'success', 'BINARY', None, ),  # 0
+    (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
 )
 fix_spec(all_structs)
 del all_structs

@@ -2145,6 +2145,7 @@ class Configuration(TBase):
      - more_standbys: The other standbys. There are none without `cluster_size`.
      - cluster_size: The number of voters below which the cluster does not shrink by itself.
      - smallest_placement: A lower bound on the number of members in each placement since the store last settled.
+     - layout: On the log: the leader, the cut and the ranges of each member, in the encoding of the log.
 
     """
     thrift_spec = None
@@ -2157,10 +2158,11 @@ class Configuration(TBase):
         'more_standbys',
         'cluster_size',
         'smallest_placement',
+        'layout',
     )
 
 
-    def __init__(self, stamp = None, seats = None, absent = None, tie_breaker = None, more_standbys = None, cluster_size = None, smallest_placement = None,):
+    def __init__(self, stamp = None, seats = None, absent = None, tie_breaker = None, more_standbys = None, cluster_size = None, smallest_placement = None, layout = None,):
         self.stamp = stamp
         self.seats = seats
         self.absent = absent
@@ -2168,6 +2170,7 @@ class Configuration(TBase):
         self.more_standbys = more_standbys
         self.cluster_size = cluster_size
         self.smallest_placement = smallest_placement
+        self.layout = layout
 
 
 class Ballot(TBase):
@@ -2269,6 +2272,7 @@ class Report(TBase):
      - protocol: As in `locator.Gossip`.
      - cluster_size: The sender's `--cluster-size`, or 0.
      - outlived: A majority of the voters that were lost while another member still held a lease.
+     - claim: On the log: the sender's epoch and its seal, in the encoding of the log.
 
     """
     thrift_spec = None
@@ -2296,10 +2300,11 @@ class Report(TBase):
         'protocol',
         'cluster_size',
         'outlived',
+        'claim',
     )
 
 
-    def __init__(self, network = None, sender = None, gossip_generation = None, is_goodbye = None, stamp = None, configuration = None, vote = None, vote_counts = None, unheard = None, exited = None, lost = None, declared = None, served = None, grants = None, is_resting = None, relayed = None, grants_covered = None, is_out_of_service = None, holds_store = None, protocol = None, cluster_size = None, outlived = None,):
+    def __init__(self, network = None, sender = None, gossip_generation = None, is_goodbye = None, stamp = None, configuration = None, vote = None, vote_counts = None, unheard = None, exited = None, lost = None, declared = None, served = None, grants = None, is_resting = None, relayed = None, grants_covered = None, is_out_of_service = None, holds_store = None, protocol = None, cluster_size = None, outlived = None, claim = None,):
         self.network = network
         self.sender = sender
         self.gossip_generation = gossip_generation
@@ -2322,6 +2327,7 @@ class Report(TBase):
         self.protocol = protocol
         self.cluster_size = cluster_size
         self.outlived = outlived
+        self.claim = claim
 
 
 class Promises(TBase):
@@ -2931,6 +2937,7 @@ Configuration.thrift_spec = (
     (5, TType.LIST, 'more_standbys', (TType.STRUCT, [Seat, None], False), None, ),  # 5
     (6, TType.I32, 'cluster_size', None, None, ),  # 6
     (7, TType.I32, 'smallest_placement', None, None, ),  # 7
+    (8, TType.STRING, 'layout', 'BINARY', None, ),  # 8
 )
 all_structs.append(Ballot)
 Ballot.thrift_spec = (
@@ -2977,6 +2984,7 @@ Report.thrift_spec = (
     (20, TType.I32, 'protocol', None, None, ),  # 20
     (21, TType.I32, 'cluster_size', None, None, ),  # 21
     (22, TType.LIST, 'outlived', (TType.STRUCT, [NodeId, None], False), None, ),  # 22
+    (23, TType.STRING, 'claim', 'BINARY', None, ),  # 23
 )
 all_structs.append(Promises)
 Promises.thrift_spec = (

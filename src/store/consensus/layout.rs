@@ -1,0 +1,122 @@
+//! The log's part of a configuration, which is a [`Layout`], and its part of a report, which is a [`Claim`].
+
+use serde::{Deserialize, Serialize};
+
+use super::configuration::ConfigurationId;
+use crate::protocol::ranges::Ranges;
+
+/// The number of a frame. The first frame is 1, and an epoch goes on from its cut.
+pub(crate) type Index = u64;
+
+/// A member's position in the list of members.
+pub(crate) type Seat = usize;
+
+/// Tells a store from all others. It is drawn at random when the store is founded.
+pub(crate) type Identity = u128;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Position {
+    pub epoch: ConfigurationId,
+    pub index: Index,
+}
+
+/// The keys that one node is responsible for during an epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Share {
+    /// The node has every key of these ranges.
+    pub held: Ranges,
+    /// The ranges that the ring gives it. It copies those that it does not hold.
+    pub wanted: Ranges,
+    /// The part of `held` whose keys are lost. It starts without keys.
+    pub emptied: Ranges,
+    /// The node holds its ranges once it has committed its own frames up to here. None in the first epoch.
+    pub needs: Option<Position>,
+}
+
+impl Share {
+    /// Returns the ranges whose effects the node gets.
+    pub fn followed(&self) -> Ranges {
+        &self.held | &self.wanted
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Layout {
+    pub identity: Identity,
+    pub replicas: usize,
+    pub leader: Seat,
+    /// The last frame of the earlier epochs.
+    pub cut: Index,
+    /// No frame of an earlier epoch has a higher version.
+    pub version: i64,
+    /// The share of each member.
+    pub shares: Vec<Share>,
+    /// The share of each absent member. No member holds these ranges, so they are *closed* to reads and writes.
+    pub absent: Vec<Share>,
+}
+
+impl Layout {
+    /// Returns true if no range has to move.
+    pub fn is_settled(&self) -> bool {
+        self.shares.iter().all(|share| share.held == share.wanted)
+    }
+
+    pub fn closed(&self) -> Ranges {
+        self.absent.iter().map(|share| &share.held).collect()
+    }
+}
+
+/// What a node that takes no frames has on its disk.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Seal {
+    pub last: Index,
+    /// The last frame that the node knows to be committed.
+    pub committed: Index,
+    pub version: i64,
+    /// True if the node has every frame that has committed in the epoch. It is false for a node that was no member, or
+    /// that may have lost frames in a power cut.
+    pub is_sure: bool,
+    /// The ranges of which it has every key, as of `last`.
+    pub held: Ranges,
+    /// The ranges that it held when it last fell behind. Its keys there are stale.
+    pub remains: Option<(Position, Ranges)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Stage {
+    /// The node does not have all of its wanted ranges yet, or is not ready to say what it has.
+    #[default]
+    Busy,
+    /// It takes frames, and has all of its wanted ranges.
+    Complete,
+    Sealed(Seal),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Claim {
+    /// The node's store and its latest epoch. None if it has never heard of one.
+    pub epoch: Option<(Identity, ConfigurationId)>,
+    pub stage: Stage,
+    pub offer: Offer,
+}
+
+/// What a node was started with.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Offer {
+    /// Its `--replicas`.
+    pub replicas: Option<usize>,
+    /// Only a node with a Redis port can run Redis commands.
+    pub has_redis: bool,
+}
+
+impl Claim {
+    pub fn identity(&self) -> Option<Identity> {
+        self.epoch.map(|(identity, _)| identity)
+    }
+
+    /// Returns the node's stage, if it is in this epoch.
+    pub fn stage_in(&self, epoch: ConfigurationId) -> Option<&Stage> {
+        let (_, own) = self.epoch?;
+        (own == epoch).then_some(&self.stage)
+    }
+}

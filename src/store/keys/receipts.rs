@@ -1,0 +1,105 @@
+//! `Receipts`: the results of recent writes, by which the leader recognizes a retry.
+//!
+//! A receipt is a hidden key that expires. It is an effect of the same frame as its write, so it commits, moves and
+//! is stored with the same guarantees. Writes with consecutive ids share a key, which keeps a bulk load cheap.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::request::Written;
+use crate::base::encoding::{decode, encode};
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::transactions::receipt_key;
+use crate::protocol::versions::{Entry, Value};
+use crate::store::log::Draft;
+
+/// How long a receipt is kept. No attempt runs later than half of this after its origin has got it.
+pub(super) const LIFE: Duration = Duration::from_mins(1);
+
+/// The number of ids that share a key.
+const PER_KEY: i64 = 32;
+
+/// One attempt of a write or a transaction that its client may send again.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Attempt {
+    #[serde(with = "postcard::fixint::le")]
+    pub origin: i64,
+    #[serde(with = "postcard::fixint::le")]
+    pub number: i64,
+    /// True if an earlier attempt may have taken effect.
+    pub is_retry: bool,
+    /// The cluster time after which the attempt must not run.
+    pub deadline: i64,
+}
+
+impl Attempt {
+    /// Returns what the attempts that share a key have in common.
+    pub(super) fn group(&self) -> (i64, i64) {
+        (self.origin, self.number.div_euclid(PER_KEY))
+    }
+
+    pub(super) fn receipt_key(&self) -> KeyBytes {
+        let (origin, group) = self.group();
+        receipt_key(origin, group)
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) enum Receipt {
+    Write(Written),
+    /// The position of the comparison that has not held, if there was one.
+    Transaction(Option<usize>),
+}
+
+/// The receipts of one key.
+pub(super) struct Receipts {
+    pub group: (i64, i64),
+    /// None if the key's range is closed.
+    key: Option<KeyBytes>,
+    receipts: Vec<(u8, Receipt)>,
+    is_changed: bool,
+}
+
+impl Receipts {
+    pub fn open(draft: &Draft<'_>, attempt: &Attempt) -> Receipts {
+        let key = Some(attempt.receipt_key()).filter(|key| draft.check_open(Key::new(key)).is_ok());
+        let value = key.as_ref().and_then(|key| draft.get(Key::new(key))?.value);
+        Receipts {
+            group: attempt.group(),
+            key,
+            receipts: value.and_then(|it| decode(&it).ok()).unwrap_or_default(),
+            is_changed: false,
+        }
+    }
+
+    /// Returns the result of an earlier attempt, or None if this attempt may run.
+    pub fn find(&self, draft: &Draft<'_>, attempt: &Attempt) -> Result<Option<Receipt>, StoreError> {
+        let place = attempt.number.rem_euclid(PER_KEY) as u8;
+        // Mutation: `*known == place` → `*known == place && false` fails `retried_on_the_log`.
+        if let Some((_, receipt)) = self.receipts.iter().find(|(known, _)| *known == place) {
+            return Ok(Some(receipt.clone()));
+        }
+        if attempt.deadline < draft.clock || (attempt.is_retry && self.key.is_none()) {
+            return Err(RefusalKind::OutcomeUnknown.because(format!(
+                "this attempt cannot be told from an earlier one any more; the write {MAY_HAVE_TAKEN_EFFECT}"
+            )));
+        }
+        Ok(None)
+    }
+
+    pub fn add(&mut self, attempt: &Attempt, receipt: Receipt) {
+        self.receipts.push((attempt.number.rem_euclid(PER_KEY) as u8, receipt));
+        self.is_changed = true;
+    }
+
+    pub fn save(self, draft: &mut Draft<'_>) {
+        if let Some(key) = self.key.filter(|_| self.is_changed) {
+            let expiry = draft.time + LIFE.as_millis() as i64;
+            let value = Some(Value::of(&key, &encode(&self.receipts)).until(Some(expiry)));
+            let version = draft.next_version();
+            draft.put(Key::new(&key), Entry { version, value });
+        }
+    }
+}

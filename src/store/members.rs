@@ -1,0 +1,214 @@
+//! `Members`: connects the consensus to gossip and to the log, and decides whether this node serves.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use log::{info, warn};
+
+use super::consensus::barrier::Obstacle;
+use super::consensus::layout::Claim;
+use super::consensus::{Agreement, Host, LeaseStatus, LocalView};
+use super::log::Log;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::refusal::RefusalKind;
+use crate::membership::Status;
+use crate::node::Node;
+use crate::protocol::placement::ProcessId;
+use crate::sys::Mutex;
+
+/// The most declarations that a node remembers.
+const MAX_DECLARED: usize = 1_000;
+
+/// Why a node refuses requests. While it is merely joining, or a barrier is under way, they wait instead.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Wait {
+    OutOfService,
+    /// Only this many of the nodes that must found the store together have met.
+    Founders { met: usize, needed: usize },
+    /// A majority needs some of these voters.
+    Majority(Vec<Location>),
+    /// These nodes may have the only copies of the last writes.
+    Holders(Vec<Location>),
+}
+
+impl fmt::Display for Wait {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (reason, members) = match self {
+            Wait::OutOfService => return f.write_str("this node is out of service"),
+            Wait::Founders { met, needed } => {
+                return write!(f, "the store has {met} of the {needed} nodes that must found it together");
+            }
+            Wait::Majority(members) => ("this node cannot reach a majority of the members", members),
+            Wait::Holders(members) => ("all replicas of some keys are out of reach", members),
+        };
+        let names = Vec::from_iter(members.iter().map(Location::name)).join(", ");
+        write!(
+            f,
+            "{reason}; it waits for {names} (if a member will never return, remove it with storestatus --declare-gone)"
+        )
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of nodes that must meet before this node founds a store. None if it must join one.
+    founders: Option<usize>,
+    /// The processes that an operator has declared gone.
+    declared: Vec<ProcessId>,
+    wait: Option<Wait>,
+}
+
+pub(crate) struct Members {
+    node: Node,
+    log: Arc<Log>,
+    pub agreement: Arc<Agreement>,
+    /// This node's `--cluster-size`, or 0.
+    pub cluster_size: usize,
+    /// The lock is held only to read or change the fields, and to publish the wait.
+    state: Mutex<State>,
+}
+
+impl Members {
+    pub fn new(node: Node, log: Arc<Log>, agreement: Arc<Agreement>, cluster_size: usize) -> Arc<Members> {
+        let state = Mutex::default();
+        Arc::new(Members { node, log, agreement, cluster_size, state })
+    }
+
+    /// Lets this node found a store, as soon as this many empty nodes have met.
+    pub fn found_with(&self, count: usize) {
+        self.state.lock().founders = Some(count);
+    }
+
+    /// Returns why this node refuses requests, if it does. The status and the errors both show this answer.
+    pub fn wait(&self) -> Option<Wait> {
+        if self.node.is_out_of_service() {
+            return Some(Wait::OutOfService);
+        }
+        let Some(status) = self.agreement.lease_status() else {
+            let (met, needed) = (self.node.ring().len(), self.state.lock().founders?);
+            return (met < needed).then_some(Wait::Founders { met, needed });
+        };
+        match &status.obstacle {
+            _ if !status.awaited.is_empty() => Some(Wait::Majority(status.awaited.clone())),
+            Some(Obstacle::Holders(holders)) => Some(Wait::Holders(holders.clone())),
+            Some(Obstacle::Seals(_) | Obstacle::Copies(_)) | None => None,
+        }
+    }
+
+    /// Returns true if every key has its replicas, and no change of the members is due. An operator takes that as
+    /// permission to stop the next node.
+    pub fn is_settled(&self) -> bool {
+        let (Some(status), Some(epoch)) = (self.agreement.lease_status(), self.log.local.epoch()) else {
+            return false;
+        };
+        let live = self.node.snapshot().live;
+        let placed = epoch.placement.members().map(|it| &it.location);
+        status.is_steady
+            && status.configuration.id == epoch.id
+            && epoch.layout.is_settled()
+            && epoch.seat.is_some()
+            && self.log.local.has_lease(&epoch)
+            && placed.eq(live.iter().map(|it| &it.location))
+    }
+
+    fn publish_wait(&self) {
+        let wait = self.wait();
+        let mut state = self.state.lock();
+        if state.wait != wait && !self.log.stopped.is_requested() {
+            state.wait.clone_from(&wait);
+            let refusal = wait.map(|it| RefusalKind::Unavailable.because(it.to_string()));
+            self.log.local.set_refusal(refusal);
+            drop(state);
+            self.log.give_up_if_refusing();
+        }
+    }
+
+    /// Returns the nodes with which this node should found a store now. Only the first of them does.
+    fn founders(&self, ring: &BTreeSet<Location>) -> BTreeSet<Location> {
+        let (own, needed) = (self.node.location(), self.state.lock().founders);
+        match needed {
+            _ if self.agreement.lease_status().is_some() => BTreeSet::new(),
+            Some(1) => BTreeSet::from([own.clone()]),
+            Some(needed) if ring.len() >= needed && ring.first() == Some(own) => {
+                self.node.choose_cluster_id();
+                ring.clone()
+            }
+            _ => BTreeSet::new(),
+        }
+    }
+
+    fn log_epoch(status: &LeaseStatus) {
+        let configuration = &status.configuration;
+        if let Some(layout) = &configuration.layout {
+            let leader = &configuration.members[layout.leader].node.location;
+            info!("epoch {} of the log begins after frame {}, led by {leader}", configuration.id.epoch, layout.cut);
+        }
+    }
+}
+
+impl Host for Members {
+    fn local_view(&self) -> Option<LocalView> {
+        self.publish_wait();
+        let snapshot = self.node.snapshot();
+        let ring = snapshot.live.into_iter().map(|it| it.location).collect();
+        let gone = self.state.lock().declared.clone();
+        Some(LocalView {
+            generation: snapshot.own.generation,
+            is_leaving: snapshot.own.status == Status::Left,
+            founders: self.founders(&ring),
+            ring,
+            exited: self.node.ended(),
+            is_out_of_service: self.node.is_out_of_service(),
+            cluster_size: self.cluster_size,
+            gone,
+            ..LocalView::default()
+        })
+    }
+
+    fn claim(&self) -> Option<Arc<Claim>> {
+        Some(self.log.claim())
+    }
+
+    // The claims name their stores, so the consensus itself ignores the nodes of another one.
+    fn check_store_of(&self, _: &Location) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn is_rival(&self, _: &Location) -> bool {
+        false
+    }
+
+    fn declare_gone(&self, location: &Location) -> bool {
+        let Some(status) = self.agreement.lease_status() else {
+            return false;
+        };
+        let gone = Vec::from_iter(status.unreached.iter().filter(|it| it.location == *location));
+        if !gone.is_empty() {
+            warn!(
+                "continuing without {location}, because an operator declared it gone. Keys that only this \
+                 member holds are lost. If it is still running, writes that it acknowledges will be lost too"
+            );
+        }
+        let declared = &mut self.state.lock().declared;
+        declared.extend(gone.iter().copied().cloned());
+        declared.drain(..declared.len().saturating_sub(MAX_DECLARED));
+        !gone.is_empty()
+    }
+
+    fn on_change(&self) {
+        let before = self.log.claim().epoch;
+        self.log.follow_consensus();
+        self.publish_wait();
+        if self.log.claim().epoch != before {
+            // Versions and expiry times come from this clock from now on.
+            self.node.establish_time();
+            self.agreement.lease_status().as_deref().map(Members::log_epoch);
+        }
+    }
+
+    fn fail(&self, why: Error) {
+        self.log.fail(why);
+    }
+}

@@ -1,0 +1,192 @@
+//! The mover: copies the ranges that this node should hold, and drops those that it should not.
+//!
+//! Who holds a range changes only at a barrier. An epoch sends a range's effects to its holders and to its new replicas
+//! alike, so a move needs no frames of its own: the new replica copies the range, syncs it, and reports that it holds
+//! it. When all have, the next barrier lets the former holders go. Rule 7's copy of a sealed node ends in the same way.
+//!
+//! A node that returns is a new replica that already has most of the data. It compares digests with the holder, and
+//! replaces the buckets that differ. Deletions therefore need no tombstones.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use log::{debug, info};
+
+use super::consensus::barrier::SealedCopy;
+use super::holders::{Answer, Shipped, Topic, misfit};
+use super::local::{Epoch, Index};
+use super::log::{Chore, Log};
+use super::table::{BUCKETS, STRIPES};
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::base::refusal::StoreError;
+use crate::protocol::large::{Assembly, Attachment, Link};
+use crate::protocol::ranges::Ranges;
+use crate::protocol::stripes::points_of;
+use crate::protocol::types::call_deadline;
+use crate::protocol::versions::Entry;
+
+/// The pause after a holder has not answered.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The keys that the present copy has received.
+pub(crate) type Progress = AtomicUsize;
+
+/// Does the log's chores until it stops.
+pub(crate) fn run(log: &Log, received: &Progress) {
+    let mut tidied = None;
+    while let Some((epoch, chore)) = log.next_chore(tidied) {
+        let mover = Mover { log, epoch: &epoch, received };
+        let done = match chore {
+            Chore::Move(ranges) => mover.copy_while_running(&ranges),
+            Chore::CopySealed(copy) => mover.copy_sealed(&copy),
+            Chore::Tidy => mover.tidy().map(|()| tidied = Some(epoch.id)),
+        };
+        match (done, received.swap(0, Relaxed)) {
+            (Ok(()), 0) => (),
+            (Ok(()), keys) => info!("received {} from other nodes", counted(keys, "key")),
+            (Err(e), _) => {
+                debug!("cannot move keys yet: {e}");
+                if !epoch.is_over() {
+                    log.stopped.wait_for(RETRY);
+                }
+            }
+        }
+    }
+}
+
+struct Mover<'a> {
+    log: &'a Log,
+    epoch: &'a Epoch,
+    received: &'a Progress,
+}
+
+impl Mover<'_> {
+    fn copy_while_running(&self, ranges: &Ranges) -> Result<(), StoreError> {
+        let mut until = 0;
+        for (seat, part) in self.epoch.divide(ranges) {
+            until = until.max(self.copy(self.epoch.location(seat), &part)?);
+        }
+        // Until then, some rows are ahead of the others.
+        self.log.local.wait_until_applied(until, call_deadline())?;
+        self.log.on_copied(self.epoch, ranges);
+        Ok(())
+    }
+
+    fn copy_sealed(&self, copy: &SealedCopy) -> Result<(), StoreError> {
+        info!("copying the keys that only {} holds, before the store goes on", copy.from);
+        let Some(until) = copy.until else {
+            self.copy(&copy.from, &copy.ranges)?;
+            self.log.on_copied(self.epoch, &copy.ranges);
+            return Ok(());
+        };
+        self.log.prepare_copy(self.epoch, until.0);
+        let tail = || match self.ask(0, &copy.from, Topic::Tail(copy.ranges.clone()))? {
+            Answer::Tail(end) => Ok(end),
+            _ => Err(misfit()),
+        };
+        let before = tail()?;
+        self.copy(&copy.from, &copy.ranges)?;
+        // The source may have restarted or made a copy itself, which moves its table.
+        let end = tail()?;
+        let last = end.committed + end.tail.len() as Index;
+        if end.committed != before.committed || !(end.committed..=last).contains(&until.0) {
+            return Err(misfit());
+        }
+        self.log.adopt(self.epoch, &copy.ranges, end, until);
+        Ok(())
+    }
+
+    /// Drops the rows that the holders of a settled layout have made needless.
+    fn tidy(&self) -> Result<(), StoreError> {
+        let needless = &(&Ranges::all() - &self.epoch.held) - &self.epoch.closed;
+        if self.log.local.discard(self.epoch, &needless)? {
+            self.log.checkpoint();
+        }
+        Ok(())
+    }
+
+    /// Makes these ranges equal to the holder's. Returns the last frame of which a row may have an effect.
+    fn copy(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
+        let mut until = 0;
+        for stripe in 0..STRIPES {
+            let part = ranges & &Ranges::of(points_of(stripe));
+            let differing = self.compare(holder, &part, stripe)?;
+            if !differing.is_empty() {
+                // The stale rows go first, so that a large value is never in memory twice.
+                self.log.local.discard(self.epoch, &differing)?;
+                until = until.max(self.copy_rows(holder, &differing)?);
+            }
+        }
+        Ok(until)
+    }
+
+    /// Returns the part of these ranges, which lie in one stripe, in which the holder may have other rows.
+    fn compare(&self, holder: &Location, ranges: &Ranges, stripe: usize) -> Result<Ranges, StoreError> {
+        let (local, mut differing) = (&self.log.local, ranges.clone());
+        let (mut first, last) = (stripe * BUCKETS, (stripe + 1) * BUCKETS);
+        while first < last && !ranges.is_empty() {
+            let own = local.table.digests(first..last, |key| ranges.contains(key.point));
+            if own.buckets.is_empty() {
+                first = own.end;
+                continue;
+            }
+            let topic = Topic::Digests { ranges: ranges.clone(), first, end: own.end };
+            let Answer::Digests { end, buckets } = self.ask(local.applied(), holder, topic)? else {
+                return Err(misfit());
+            };
+            let same = buckets.iter().filter(|(bucket, digest)| own.buckets.get(bucket) == Some(digest));
+            differing -= &Ranges::of_ascending(same.map(|(bucket, _)| points_in(*bucket)));
+            first = end.max(first + 1);
+        }
+        Ok(differing)
+    }
+
+    fn copy_rows(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
+        let (mut cursor, mut last) = (None, 0);
+        loop {
+            let count = self.log.local.copy_page(self.epoch, ranges, |applied| {
+                let topic = Topic::Rows { ranges: ranges.clone(), after: cursor.take() };
+                let Answer::Rows { rows, next, until } = self.ask(applied, holder, topic)? else {
+                    return Err(misfit());
+                };
+                (cursor, last) = (next, until);
+                let complete = |(key, row): (serde_bytes::ByteBuf, Shipped)| {
+                    let entry = self.complete(holder, &key, row)?;
+                    Ok((key.into_vec(), entry))
+                };
+                rows.into_iter().map(complete).collect()
+            })?;
+            self.received.fetch_add(count, Relaxed);
+            if cursor.is_none() {
+                return Ok(last);
+            }
+        }
+    }
+
+    /// Returns the entry of a row, and copies its content if it is large.
+    fn complete(&self, holder: &Location, key: &[u8], row: Shipped) -> Result<Entry, StoreError> {
+        let link = Link::within(&row.value);
+        let mut entry = row.into_entry(key);
+        if let Some(link) = link {
+            let mut assembly = Assembly::new(link);
+            while let Some(first) = assembly.next() {
+                let piece = self.log.holders.bytes(self.epoch, holder, Topic::Piece(link.id, first))?;
+                assembly.add(&piece).map_err(|_| misfit())?;
+            }
+            let content = Attachment::of(Arc::new(assembly.finish().map_err(|_| misfit())?));
+            entry.value = entry.value.map(|value| value.with_attachment(content));
+        }
+        Ok(entry)
+    }
+
+    fn ask(&self, after: Index, holder: &Location, topic: Topic) -> Result<Answer, StoreError> {
+        self.log.holders.ask((self.epoch, after), holder, topic)
+    }
+}
+
+fn points_in(bucket: usize) -> std::ops::RangeInclusive<u32> {
+    let first = (bucket as u32) << 16;
+    first..=first | 0xffff
+}

@@ -1,0 +1,88 @@
+//! Reports the state of a node: the replies to `stats`, `topology` and `held_copy`.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
+
+use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::diststore as wire;
+use crate::protocol::collections::{Collection, display};
+use crate::protocol::features::FEATURE_LEVEL;
+use crate::protocol::placement::Key;
+use crate::protocol::types::call_deadline;
+use crate::protocol::wire::members;
+use crate::store::local::Epoch;
+use crate::store::log_store::LogStore;
+use crate::store::members::Wait;
+
+fn locations<'a>(all: impl IntoIterator<Item = &'a Location>) -> Option<Vec<crate::locator::Location>> {
+    Some(all.into_iter().map(Into::into).collect())
+}
+
+impl LogStore {
+    pub(super) fn topology(&self) -> Result<wire::Topology, StoreError> {
+        self.local().check_serving()?;
+        let Some(epoch) = self.local().epoch().filter(|it| it.seat.is_some()) else {
+            return Err(RefusalKind::Unavailable.because("this node has not joined its cluster yet"));
+        };
+        let (members, network) = (members(&epoch.placement), self.node.network());
+        Ok(wire::Topology::new(members, false, Vec::new(), network, FEATURE_LEVEL))
+    }
+
+    pub(super) fn held_copy(&self, key: &[u8]) -> wire::HeldCopy {
+        let local = self.local();
+        let is_finished = local.wait_until_applied(local.read().arrived, call_deadline()).is_ok();
+        let entry = local.table.read(Key::new(key));
+        let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
+        let collection = value.and_then(|value| Collection::stored(value, value.attachment()));
+        let expires_at = value.and_then(|value| value.expires_at());
+        wire::HeldCopy {
+            version: Some(entry.as_ref().map_or(0, |entry| entry.version)),
+            bytes: value.map(|value| value.size() as i64),
+            collection: collection.as_ref().map(display::summary),
+            ttl: expires_at.map(|date| date.saturating_sub(local.date()).max(0)),
+            is_finished: Some(is_finished),
+        }
+    }
+
+    pub(super) fn stats(&self, count_primary: bool) -> wire::NodeStats {
+        let (node, local, wait) = (&self.node, self.local(), self.members.wait());
+        let (epoch, status) = (local.epoch(), self.members.agreement.lease_status());
+        let configuration = status.as_ref().map(|it| &it.configuration);
+        let (faults, ages) = (node.members_out_of_service(), node.out_of_reach());
+        let absent = configuration.iter().flat_map(|it| &it.absent).map(|it| it.node.location.clone());
+        let mut silent = BTreeSet::from_iter(node.silent_members().into_iter().chain(absent));
+        let (mut missing, is_stopped) = (&[][..], matches!(wait, Some(Wait::Majority(_))));
+        match &wait {
+            Some(Wait::Majority(voters)) => silent.extend(voters.iter().cloned()),
+            Some(Wait::Holders(holders)) => missing = holders,
+            Some(Wait::OutOfService | Wait::Founders { .. }) | None => (),
+        }
+        silent.retain(|member| !faults.contains_key(member));
+        let ages = ages.iter().filter(|(member, _)| silent.contains(member));
+        let primary_keys = |epoch: &Epoch| {
+            let counts = local.table.census(&epoch.placement, &epoch.me);
+            counts.iter().map(|count| count.keys).sum()
+        };
+        let is_member = epoch.as_ref().is_some_and(|it| it.seat.is_some());
+        wire::NodeStats {
+            keys: Some(local.table.keys() as i64),
+            primary_keys: count_primary.then(|| epoch.as_deref().map_or(0, primary_keys)),
+            bytes: Some(local.table.bytes() as i64),
+            replicas: epoch.as_ref().map(|it| it.layout.replicas as i32),
+            phase: Some(if self.members.is_settled() { wire::Phase::SETTLED } else { wire::Phase::INSTALLED }),
+            serving: Some(is_member && (is_stopped || wait.is_none())),
+            keys_received: Some(self.received.load(Relaxed) as i64),
+            placement_id: Some(epoch.as_ref().map_or(0, |it| it.placement.id() as i64)),
+            silent: locations(&silent),
+            silent_for: Some(ages.map(|(_, age)| age.as_millis() as i64).max().unwrap_or(0)),
+            is_stopped: Some(is_stopped),
+            missing: locations(missing),
+            lacks_keys: Some(epoch.as_ref().is_some_and(|it| !it.closed.is_empty())),
+            stalled_by: locations(&self.log.laggards()),
+            waiting: wait.as_ref().filter(|it| **it != Wait::OutOfService).map(Wait::to_string),
+            cluster_size: Some(configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32),
+            ..crate::store::node_stats::of_node(node, status.as_deref(), count_primary)
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Tests the log while its members fail, leave, join and restart.
+
+use std::io::Write;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use thrifty_p2p::diststore::{TStoreSyncClient, Update, UpdateKind, Write as NativeWrite, WriteId};
+
+use super::log::three_members;
+use super::redis::resp::{Resp, encode};
+use super::redis::transaction_workload::Ledger;
+use super::redis::{OPTIONS, connect};
+use super::redis_crowds::together;
+use super::transactions::call;
+use crate::cluster::{self, Cluster, ONE_LOG, client, stats};
+use crate::kernel::{Host, Link, any, below, eventually, ms, now, sleep, up_to};
+use crate::run::{simulate, simulate_seeds, simulate_timed};
+use crate::workload::transact;
+
+fn members(size: Host, more: &str) -> Cluster {
+    Cluster::of(size, &format!("{OPTIONS} {ONE_LOG} {more}"))
+}
+
+/// Runs `event` while a client at `host` counts. No reply may fail or skip a number. Returns the longest pause.
+fn count_during(host: Host, event: impl FnOnce() + Send) -> Duration {
+    let (event, is_over) = (std::sync::Mutex::new(Some(event)), AtomicBool::new(false));
+    let pauses = together(2, |number| {
+        if number == 1 {
+            sleep(ms(20) + up_to(50));
+            event.lock().unwrap().take().unwrap()();
+            is_over.store(true, Relaxed);
+            return Duration::ZERO;
+        }
+        let (stream, mut longest) = (connect(host), Duration::ZERO);
+        let mut redis = Resp::new(&stream);
+        let mut count: i64 = redis.call("INCR count")[1..].parse().unwrap();
+        while !is_over.load(Relaxed) {
+            let began = now();
+            count += 1;
+            assert_eq!(redis.call("INCR count"), format!(":{count}"));
+            longest = longest.max(now() - began);
+            sleep(up_to(10));
+        }
+        longest
+    });
+    pauses.into_iter().max().unwrap()
+}
+
+/// Lets one thing go wrong, and repairs it.
+fn disturb(cluster: &mut Cluster) {
+    let (host, time) = (any(&cluster.running()), up_to(any(&[50, 1_000, 3_000])));
+    match below(if cluster.has_disks() { 7 } else { 5 }) {
+        0 => {
+            cluster.kill(host);
+            sleep(time);
+            cluster.start(host);
+        }
+        1 => {
+            cluster.stop(host);
+            sleep(time);
+            cluster.resume(host);
+        }
+        2 => {
+            cluster.split(&[host], any(&[Link::Drops, Link::Rejects]));
+            sleep(time);
+            cluster.heal();
+        }
+        3 => {
+            cluster.leave(host);
+            cluster.start(host);
+        }
+        4 => cluster.start(cluster.new_host()),
+        5 => cluster.black_out(),
+        _ => {
+            // The second outage often falls into the barrier or the move that the first has caused.
+            cluster.cut_power(host);
+            sleep(time);
+            cluster.start(host);
+            sleep(up_to(any(&[20, 200])));
+            let second = any(&cluster.running());
+            cluster.cut_power(second);
+            sleep(up_to(2_000));
+            cluster.start(second);
+        }
+    }
+    cluster.settle();
+}
+
+#[test]
+fn a_moving_log_stays_serializable_through_crashes_pauses_partitions_joins_and_leaves() {
+    const CLIENTS: usize = 4;
+    simulate_seeds(12, |seed| {
+        let (size, replicas) = [(3, 3), (5, 3), (4, 2)][seed as usize % 3];
+        let data = ["", "--data"][seed as usize / 3 % 2];
+        let cluster = members(size, &format!("--replicas {replicas} {data}"));
+        let (ledger, is_over) = (Ledger::open(&client(1)), AtomicBool::new(false));
+        let cluster = std::sync::Mutex::new(cluster);
+        together(CLIENTS + 1, |number| {
+            if number == CLIENTS {
+                let mut cluster = cluster.lock().unwrap();
+                for _ in 0..3 {
+                    sleep(up_to(200));
+                    disturb(&mut cluster);
+                }
+                return is_over.store(true, Relaxed);
+            }
+            while !is_over.load(Relaxed) {
+                let host = 1 + below(size.into()) as Host;
+                transact(&ledger, &client(host), host, 20, || {
+                    sleep(up_to(any(&[2, 100])));
+                    !is_over.load(Relaxed)
+                });
+            }
+        });
+        assert!(ledger.done() > 10, "only {} have succeeded", ledger.done());
+        let cluster = cluster.into_inner().unwrap();
+        cluster.settle();
+        cluster.running().into_iter().for_each(|host| ledger.finish(&client(host)));
+    });
+}
+
+#[test]
+fn a_moving_log_copies_values_that_change_and_vanish_meanwhile() {
+    simulate(3, || {
+        let mut cluster = members(1, "");
+        let keys = Vec::from_iter((0..300).map(|number| format!("key{number}")));
+        let each = |command: &str| Vec::from_iter(keys.iter().map(|key| command.replace('@', key)));
+        let run = |host, commands: &[String]| {
+            Resp::new(&connect(host)).pipeline(&Vec::from_iter(commands.iter().map(String::as_str)))
+        };
+        let (fill, delete) = (each("SET @ old"), each("DEL @"));
+        // An answer then arrives after the frames that were made while it was on its way.
+        cluster.spoil(&[2], &[1], Link::DelaysCalls("ask", ms(3)));
+        run(1, &fill);
+        cluster.start(2);
+        let is_settled = || stats(2).is_some_and(|it| it.phase == Some(thrifty_p2p::diststore::Phase::SETTLED));
+        let mut is_filled = true;
+        while !is_settled() {
+            run(1, if is_filled { &delete } else { &fill });
+            is_filled = !is_filled;
+            assert_eq!(run(2, &each("EXISTS @")), vec![format!(":{}", u8::from(is_filled)); keys.len()]);
+        }
+        assert_eq!(stats(2).unwrap().keys, stats(1).unwrap().keys);
+    });
+}
+
+#[test]
+fn a_client_of_the_log_only_pauses_briefly_when_another_node_loses_power() {
+    simulate_timed(6, || {
+        let cluster = three_members(any(&["", "--data"]));
+        // A member judges no other until it has been in contact with a majority for a while.
+        sleep(ms(1_500));
+        let [origin, victim] = any(&[[1, 2], [2, 1], [2, 3]]);
+        let pause = count_during(origin, || {
+            cluster.cut_power(victim);
+            sleep(ms(3_000));
+        });
+        assert!(pause < ms(1_500), "{pause:?}");
+    });
+}
+
+#[test]
+fn a_client_of_the_log_hardly_pauses_when_the_leader_leaves_or_a_node_joins() {
+    simulate_timed(4, || {
+        let mut cluster = members(any(&[3, 4]), any(&["", "--data"]));
+        let pause = count_during(2, || {
+            cluster.leave(1);
+            cluster.settle();
+            cluster.start(1);
+            cluster.settle();
+        });
+        assert!(pause < ms(250), "{pause:?}");
+    });
+}
+
+#[test]
+fn a_member_that_was_removed_from_the_log_serves_no_stale_value() {
+    simulate(3, || {
+        let (cluster, away) = (three_members(""), any(&[1, 3]));
+        assert_eq!(call(2, "SET k old"), "+OK");
+        let stream = connect(away);
+        assert_eq!(Resp::new(&stream).call("GET k"), "\"old");
+        cluster.stop(away);
+        cluster.split(&[away], Link::Drops);
+        assert_eq!(call(2, "SET other 1"), "+OK");
+        assert_eq!(call(2, "SET k new"), "+OK");
+        cluster.resume(away);
+        let reply = Resp::new(&stream).call("GET k");
+        assert!(reply.starts_with("-UNAVAILABLE"), "{reply}");
+        cluster.heal();
+        cluster.settle();
+        assert_eq!(call(away, "GET k"), "\"new");
+    });
+}
+
+#[test]
+fn any_two_disks_of_the_log_serve_every_acknowledged_write() {
+    simulate_seeds(6, |seed| {
+        let mut cluster = three_members("--data");
+        let [first, second, third] = [[1, 2, 3], [2, 3, 1], [3, 1, 2]][seed as usize % 3];
+        assert_eq!(call(first, "MSET gone 1 k old"), "+OK");
+        cluster.cut_power(first);
+        assert_eq!(Resp::new(&connect(second)).pipeline(&["DEL gone", "SET k new"]), [":1", "+OK"]);
+        [second, third].into_iter().for_each(|host| cluster.cut_power(host));
+        // Only one of the two has the last writes, and it may be lost as soon as the store serves.
+        let (intact, other) = [(second, third), (third, second)][seed as usize / 3 % 2];
+        [first, intact].into_iter().for_each(|host| cluster.start(host));
+        assert!(eventually(ms(20_000), || stats(first).is_some() && call(first, "SETNX more 1").starts_with(':')));
+        [first, intact].into_iter().for_each(|host| cluster.cut_power(host));
+        [other, first].into_iter().for_each(|host| cluster.start(host));
+        cluster.settle();
+        assert_eq!(call(other, "MGET gone k more"), "[$-1, \"new, \"1]");
+    });
+}
+
+#[test]
+fn a_range_of_the_log_without_a_holder_is_closed_until_it_returns_or_is_given_up() {
+    simulate_seeds(2, |seed| {
+        let mut cluster = members(3, "--data --replicas 1");
+        let keys = Vec::from_iter((0..30).map(|number| format!("key{number}")));
+        let replies = |command: &str| Vec::from_iter(keys.iter().map(|key| call(2, &command.replace('@', key))));
+        assert_eq!(replies("INCR @"), [":1"; 30]);
+        cluster.cut_power(3);
+        let meanwhile = replies("INCR @");
+        let is_closed = |reply: &String| reply.starts_with("-UNAVAILABLE");
+        assert!(meanwhile.iter().any(is_closed) && meanwhile.contains(&":2".into()), "{meanwhile:?}");
+        assert!(["FLUSHALL", "DBSIZE"].iter().all(|command| is_closed(&call(2, command))));
+        let expected = if seed % 2 == 0 {
+            cluster.start(3);
+            "\"1"
+        } else {
+            cluster.declare_gone(3);
+            "$-1"
+        };
+        cluster.settle();
+        let expected = meanwhile.iter().map(|it| if is_closed(it) { expected } else { "\"2" });
+        assert_eq!(replies("GET @"), Vec::from_iter(expected));
+    });
+}
+
+#[test]
+fn the_next_leader_of_the_log_has_the_waiters_subscribers_and_scripts() {
+    simulate(3, || {
+        let cluster = members(4, "");
+        let sha = call(2, "SCRIPT LOAD return␣7");
+        let (subscriber, watcher) = (connect(3), connect(3));
+        let mut subscriber = Resp::new(&subscriber);
+        subscriber.call("SUBSCRIBE news");
+        assert_eq!(Resp::new(&watcher).call("WATCH k"), "+OK");
+        // The waiter at the node that is about to die is the oldest.
+        let waiters = [4, 3, 2].map(|host| {
+            let stream = connect(host);
+            (&stream).write_all(&encode("BLPOP q 0")).unwrap();
+            sleep(ms(300));
+            stream
+        });
+        cluster.cut_power(4);
+        assert_eq!(call(2, "RPUSH q a"), ":1");
+        cluster.leave(1);
+        let replies = Resp::new(&connect(2)).pipeline(&["RPUSH q b", "PUBLISH news text", &format!("EVALSHA {} 0", &sha[1..])]);
+        assert_eq!(replies, [":1", ":1", ":7"]);
+        assert_eq!([1, 2].map(|nth| Resp::new(&waiters[nth]).receive().unwrap()), ["[\"q, \"a]", "[\"q, \"b]"]);
+        assert_eq!(subscriber.receive().unwrap(), "[\"message, \"news, \"text]");
+        assert_eq!(Resp::new(&watcher).pipeline(&["MULTI", "SET k v", "EXEC"])[2], "*-1");
+    });
+}
+
+#[test]
+fn an_increment_that_is_retried_on_the_log_counts_once_although_all_nodes_have_restarted() {
+    simulate(2, || {
+        let mut cluster = members(4, "--data");
+        let attempts = AtomicUsize::new(0);
+        let increment = |host| {
+            let write = NativeWrite {
+                key: Some("n".into()),
+                id: Some(WriteId::new(7, 7, None)),
+                is_retry: Some(attempts.fetch_add(1, Relaxed) > 0),
+                ..Default::default()
+            };
+            let update = Update { request: Some(write), kind: Some(UpdateKind::INCREMENT), amount: Some(5), ..Default::default() };
+            cluster::call(host, |node| node.update_many(vec![update])).unwrap().remove(0)
+        };
+        let first = increment(2);
+        assert_eq!((first.number, call(3, "INCR n")), (Some(5), ":6".into()));
+        cluster.black_out();
+        assert_eq!((increment(4), call(3, "GET n")), (first, "\"6".into()));
+    });
+}
