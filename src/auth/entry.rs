@@ -33,6 +33,18 @@ enum Grant {
 }
 
 impl Grant {
+    fn of(right: Right<'_>) -> Grant {
+        match right {
+            Right::To(action, Names::Exactly(name)) => Grant::Exactly(action, name.to_vec()),
+            Right::To(action, Names::Prefix(start)) => Grant::Prefix(action, start.to_vec()),
+            Right::Anyone => Grant::General(Right::Anyone),
+            Right::User => Grant::General(Right::User),
+            Right::Monitor => Grant::General(Right::Monitor),
+            Right::Admin => Grant::General(Right::Admin),
+            Right::Node => Grant::General(Right::Node),
+        }
+    }
+
     fn right(&self) -> Right<'_> {
         match self {
             Grant::General(right) => *right,
@@ -44,12 +56,16 @@ impl Grant {
 
 impl Entry {
     /// Returns an entry that has no line in the file.
-    pub fn with_only(right: Right<'static>, name: &[u8]) -> Arc<Entry> {
+    pub fn with(rights: &[Right<'_>], name: &[u8]) -> Arc<Entry> {
         Arc::new(Entry {
             name: name.to_vec(),
             passwords: Vec::new(),
-            grants: vec![Grant::General(right)],
+            grants: rights.iter().copied().map(Grant::of).collect(),
         })
+    }
+
+    pub fn rights(&self) -> Vec<Right<'_>> {
+        self.grants.iter().map(Grant::right).collect()
     }
 
     pub fn is_node(&self) -> bool {

@@ -137,7 +137,7 @@ impl Policy {
             Credential::Certificate(certificate) => self.entry_of_holder(certificate, is_member),
             Credential::Password { user, password } => match self.entry(user) {
                 Some(entry) if entry.judge(password) == Verdict::Right => entry.clone(),
-                _ => Entry::with_only(Right::Anyone, user),
+                _ => Entry::with(&[Right::Anyone], user),
             },
         }
     }
@@ -160,14 +160,14 @@ impl Policy {
             && certificate.purpose == Purpose::Server
             && (!has_users_name || is_member(certificate));
         if is_node_by_usage || self.spared.contains(certificate) {
-            return Entry::with_only(Right::Node, certificate.name());
+            return Entry::with(&[Right::Node], certificate.name());
         }
         match listed {
             Some(entry) if entry.is_node() && certificate.purpose == Purpose::Client => {
-                Entry::with_only(Right::User, &entry.name)
+                Entry::with(&[Right::User], &entry.name)
             }
             Some(entry) => entry.clone(),
-            None => Entry::with_only(Right::Anyone, certificate.name()),
+            None => Entry::with(&[Right::Anyone], certificate.name()),
         }
     }
 

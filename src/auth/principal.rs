@@ -1,11 +1,16 @@
 //! `Principal`: the node or user at the other end of one connection.
 
-use std::sync::Arc;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use serde_bytes::Bytes;
 
 use super::account::{Account, Login};
 use super::audit::Audit;
 use super::entry::Entry;
 use super::right::{Right, shown};
+use super::gate::Gate;
+use crate::base::encoding::{decode, encode};
 use crate::base::refusal::StoreError;
 
 /// Cloning is cheap.
@@ -29,7 +34,30 @@ pub(crate) struct Restricted {
     audit: Arc<Audit>,
 }
 
+/// The name, the address and the rights of a client. The rights are None if its node has no users.
+type Warrant<'a> = (&'a Bytes, SocketAddr, Option<Vec<Right<'a>>>);
+
 impl Principal {
+    /// Returns what another node needs to act for this principal. It is empty if nothing has to be checked.
+    pub fn warrant(&self) -> Vec<u8> {
+        let Principal::Client(client) = self else {
+            return Vec::new();
+        };
+        let entry = client.account.as_ref().map(|(account, _)| account.entry.load());
+        let warrant: Warrant<'_> = (Bytes::new(&client.name), client.login.peer, entry.as_ref().map(|it| it.rights()));
+        encode(&warrant)
+    }
+
+    /// Returns the principal for which a member has made a [`warrant`](Principal::warrant).
+    pub fn from_warrant(warrant: &[u8], gate: &Gate) -> Principal {
+        if warrant.is_empty() {
+            return Principal::Unrestricted;
+        }
+        let (name, peer, rights): Warrant<'_> = decode(warrant).expect("a member has encoded the warrant");
+        let account = rights.map(|rights| Account::new(Entry::with(&rights, name)));
+        Principal::new(name, account, &Login { closer: Weak::new(), peer }, &gate.audit)
+    }
+
     pub(super) fn new(
         name: &[u8],
         account: Option<Arc<Account>>,

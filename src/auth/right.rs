@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 
 /// The number of databases.
@@ -19,7 +21,7 @@ const ESCAPED: &AsciiSet = &CONTROLS
 /// The most bytes of a name that a message repeats.
 const MAX_SHOWN: usize = 100;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Right<'a> {
     /// Even a certificate that belongs to no user has it.
     Anyone,
@@ -29,10 +31,10 @@ pub enum Right<'a> {
     Admin,
     /// It includes all other rights, and no user has it.
     Node,
-    To(Action, Names<'a>),
+    To(Action, #[serde(borrow)] Names<'a>),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     Read(Databases),
     Write(Databases),
@@ -40,17 +42,17 @@ pub enum Action {
     Publish,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Databases {
     One(u8),
     All,
 }
 
 /// A set of keys or channels.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Names<'a> {
-    Exactly(&'a [u8]),
-    Prefix(&'a [u8]),
+    Exactly(#[serde(with = "serde_bytes")] &'a [u8]),
+    Prefix(#[serde(with = "serde_bytes")] &'a [u8]),
 }
 
 impl Right<'_> {
