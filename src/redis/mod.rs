@@ -224,7 +224,7 @@ fn watch(services: &[Arc<Service>], leaving: &Shutdown) {
     let main = &services[0];
     while !leaving.wait_for(REVIEW_INTERVAL) {
         if let Some(sentinel) = &main.sentinel
-            && let Some(age) = sentinel.review(main.store.per_key())
+            && let Some(age) = sentinel.review(&main.store)
         {
             services
                 .iter()
@@ -238,7 +238,7 @@ fn watch(services: &[Arc<Service>], leaving: &Shutdown) {
 /// Starts the thread with which a Sentinel watches the other members, if this node is a Sentinel.
 fn start_surveys(services: &[Arc<Service>], leaving: Shutdown) -> io::Result<()> {
     if let Some(sentinel) = services[0].sentinel.clone() {
-        let store = services[0].store.per_key().clone();
+        let store = services[0].store.clone();
         let hubs = Vec::from_iter(
             services
                 .iter()

@@ -37,7 +37,7 @@ impl Role {
                 Role::Unavailable
             };
         };
-        let Some(topology) = sentinel.topology(service.store.per_key(), Duration::ZERO) else {
+        let Some(topology) = sentinel.topology(&service.store, Duration::ZERO) else {
             return Role::Unavailable;
         };
         if topology.master.address != sentinel.address {

@@ -56,7 +56,7 @@ fn sentinel(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
     let is_own_name = arguments
         .get(1)
         .is_none_or(|name| *name == sentinel.name.as_bytes());
-    match &sentinel.topology(service.store.per_key(), PATIENCE) {
+    match &sentinel.topology(&service.store, PATIENCE) {
         Some(topology) if is_own_name => Ok(Listing {
             service,
             sentinel,
@@ -82,7 +82,7 @@ fn sentinel(client: &mut Client, arguments: &[&[u8]]) -> Outcome {
 pub(super) fn info(service: &Service) -> String {
     let mut master = String::new();
     if let Some(sentinel) = &service.sentinel
-        && let Some(topology) = &sentinel.topology(service.store.per_key(), PATIENCE)
+        && let Some(topology) = &sentinel.topology(&service.store, PATIENCE)
     {
         master = format!(
             "master0:name={},status=ok,address={},slaves={},sentinels={}\r\n",
@@ -146,7 +146,7 @@ impl Listing<'_> {
     /// Counts dead Sentinels too, including those that died before this process started.
     fn all_sentinels(&self) -> usize {
         let listed = self.topology.sentinels(self.service.kind).count();
-        listed.max(self.live_sentinels() + self.service.store.per_key().absent_members())
+        listed.max(self.live_sentinels() + self.service.store.absent_members())
     }
 
     fn master(&self) -> Reply {

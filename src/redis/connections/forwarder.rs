@@ -138,16 +138,17 @@ impl Forwarder {
     }
 
     /// Adds a transaction in the same way.
-    pub fn add_exec(&mut self, resp: Resp, is_watching: bool, queue: Vec<Queued>) {
-        let forwarded = queue.iter().filter(|it| it.command.runs_at_leader());
-        let calls = forwarded.map(|queued| {
+    pub fn add_exec(&mut self, client: &Client, is_watching: bool, queue: Vec<Queued>) {
+        let forwarded = || queue.iter().filter(|it| it.command.runs_at_leader());
+        let warrants = Vec::from_iter(forwarded().map(|it| it.command.warrant_of(client)));
+        let calls = forwarded().zip(&warrants).map(|(queued, warrant)| {
             let (name, database) = (queued.command.first_name().as_bytes(), queued.database);
             let arguments = queued.arguments.iter().map(Vec::as_slice);
             let words = Words([name].into_iter().chain(arguments).collect());
-            Call { database, words }
+            Call { database, words, warrant }
         });
         let calls = calls.collect();
-        self.encode(resp, &Step::Exec { is_watching, calls });
+        self.encode(client.resp, &Step::Exec { is_watching, calls });
         self.expect(Expected::Exec(queue));
     }
 

@@ -21,7 +21,6 @@ const PAGE_KEYS: usize = 50_000;
 
 pub(super) struct TableCatalog<'a> {
     pub draft: &'a Draft<'a>,
-    pub now: i64,
     pub limits: ValueLimits,
     /// The databases that the frame has emptied. A flush adds to them.
     pub flushed: Cell<Databases>,
@@ -43,7 +42,7 @@ impl TableCatalog<'_> {
         for (key, expiry) in page.keys {
             if self.flushed.get().has_key(&key) {
                 continue;
-            } else if expiry.is_some_and(|date| date <= self.now) {
+            } else if expiry.is_some_and(|time| time <= self.draft.time) {
                 self.expired.borrow_mut().push(key.into_vec());
             } else {
                 keys.push(key.into_vec());
@@ -82,7 +81,7 @@ impl Catalog for TableCatalog<'_> {
         self.draft.prefetch(|| keys.iter().collect());
         keys.retain(|key| {
             let entry = self.draft.get(Key::new(key));
-            KeyState::new(entry, self.now, self.limits).type_name() == wanted
+            KeyState::new(entry, self.draft.time, self.limits).type_name() == wanted
         });
         Ok(keys)
     }
@@ -97,10 +96,10 @@ impl Catalog for TableCatalog<'_> {
     fn idle_time(&self, key: &[u8]) -> Outcome {
         let (key, table) = (Key::new(key), &self.draft.local.table);
         let time = if self.draft.epoch().held.contains(key.point) {
-            table.idle_time(key, self.now)
+            table.idle_time(key, self.draft.time)
         } else {
-            let entry = self.draft.get(key).filter(|it| !it.has_expired(self.now));
-            entry.map(|it| Duration::from_millis((self.now - written_at(it.version)) as u64))
+            let entry = self.draft.get(key).filter(|it| !it.has_expired(self.draft.time));
+            entry.map(|it| Duration::from_millis((self.draft.time - written_at(it.version)) as u64))
         };
         Ok(match time {
             Some(time) if !self.flushed.get().has_key(key.bytes) => Reply::Integer(time.as_secs() as i64),

@@ -15,13 +15,28 @@ use crate::redis::commands::definition::{Caller, Command, Context, Handler, decl
 use crate::redis::commands::key_state::Undo;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::pubsub::names::Kind;
+use crate::redis::state::client::Client;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, Resp, TOO_MUCH_DATA, count};
 use crate::sys::Instant;
 
 /// The reply to a command, and the time that it has taken if it is a script.
 pub(super) type Timed = (Reply, Duration);
 
+impl Command {
+    /// Returns the client's rights if the leader has to check more than the origin can.
+    pub(crate) fn warrant_of(&self, client: &Client) -> Vec<u8> {
+        match (&self.handler, &client.principal) {
+            (Handler::Script(_) | Handler::Server(_), Some(principal)) => principal.warrant(),
+            _ => Vec::new(),
+        }
+    }
+}
+
 impl Call<'_> {
+    fn principal(&self, workspace: &Workspace<'_>) -> Principal {
+        Principal::from_warrant(self.warrant, &workspace.service.store.local_node().endpoint().gate)
+    }
+
     pub(super) fn command(&self) -> &'static Command {
         table::resolve(&self.words.0).expect("the origin has found the command")
     }
@@ -47,7 +62,7 @@ pub(super) fn run(workspace: &mut Workspace<'_>, call: &Call<'_>, resp: Resp) ->
     let (command, arguments, mut time) = (call.command(), call.arguments(), Duration::ZERO);
     let outcome = match command.handler {
         Handler::Script(eval) => {
-            let (began, client) = (Instant::now(), (call.database, resp));
+            let (began, client) = (Instant::now(), (call.principal(workspace), call.database, resp));
             let outcome = script::eval(workspace, run_on_keys, (eval, arguments), client);
             time = began.elapsed();
             workspace.script_time += time;
@@ -56,7 +71,7 @@ pub(super) fn run(workspace: &mut Workspace<'_>, call: &Call<'_>, resp: Resp) ->
         Handler::Server(server) => {
             let context = Context {
                 service: workspace.service,
-                principal: &Principal::Unrestricted,
+                principal: &call.principal(workspace),
                 caller: Caller::Client,
                 micros: workspace.now * 1000,
             };

@@ -13,6 +13,7 @@ use super::watches::Watches;
 use super::workspace::{Source, Workspace};
 use crate::base::encoding::{append, decode, encode, take, values};
 use crate::protocol::placement::KeyBytes;
+use crate::redis::commands::definition::Handler;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::Keys;
 use crate::redis::commands::operation::wait::Wait;
@@ -71,7 +72,7 @@ impl LogPort {
             observers: Mutex::default(),
             keys_of_last_frame: AtomicUsize::new(0),
         });
-        log.attach(Arc::downgrade(&port));
+        log.attach(Arc::downgrade(&port), service.sentinel.as_ref().map(|it| it.card()));
         port
     }
 }
@@ -225,13 +226,15 @@ impl FrameRun<'_> {
         let directory = &self.workspace.service.directory;
         match step {
             Step::Command(call) => {
-                let reply = command::run(&mut self.workspace, &call, sender.resp);
+                let is_small = matches!(call.command().handler, Handler::Key(..));
+                let reply = self.workspace.within_room(is_small, |it| command::run(it, &call, sender.resp));
+                let reply = reply.unwrap_or_else(|refusal| (refusal, Duration::ZERO));
                 let reply = encoded(&reply, sender.resp, &mut self.scratch);
                 return append(&Answer::Reply(reply), answers);
             }
             Step::Exec { is_watching, calls } => {
                 let result = if self.end_watch(client) || !is_watching {
-                    command::exec(&mut self.workspace, &calls, sender.resp)
+                    self.workspace.within_room(false, |it| command::exec(it, &calls, sender.resp)).flatten()
                 } else {
                     Err(Reply::NilArray)
                 };
@@ -334,7 +337,7 @@ impl FrameRun<'_> {
             Ok(planned) => planned,
             Err(error) => return self.unblock(client, sender, error, None),
         };
-        let reply = self.workspace.run(b"", &operation);
+        let (Ok(reply) | Err(reply)) = self.workspace.within_room(false, |it| it.run(b"", &operation));
         if !reply.is_nil() {
             let taken_by = wait.undo.as_ref().map(|_| call.clone());
             return self.unblock(client, sender, reply, taken_by);

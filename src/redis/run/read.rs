@@ -33,14 +33,15 @@ pub(crate) fn attempt(
             return Ok(Some((Reply::value(value), lookups)));
         }
     }
-    let now = local.date();
+    let time = local.clock();
+    let now = local.node.date_of(time);
     if let Handler::Key(..) = command.handler
         && let Ok((key, query @ Operation::Query(..))) = command.plan_one(arguments, database, now)
         && let Some(found) = read.inspect(Key::new(&key), |row| in_place(&query, row))?
     {
         return Ok(Some(found));
     }
-    let mut workspace = Workspace::new(service, local, Source::Table(read), now);
+    let mut workspace = Workspace::new(service, local, Source::Table(read), time);
     if effort == Effort::Brief {
         workspace.allowance = BRIEF_RUN.memory;
     }

@@ -30,7 +30,7 @@ pub(super) fn eval(
     workspace: &mut Workspace<'_>,
     run_command: RunCommand,
     (eval, arguments): (Eval, &[&[u8]]),
-    (database, resp): (Database, Resp),
+    (principal, database, resp): (Principal, Database, Resp),
 ) -> Outcome {
     let (service, keys) = (workspace.service, declared_keys(arguments)?);
     let cached = if eval.by_sha {
@@ -50,6 +50,7 @@ pub(super) fn eval(
         let mut host = ScriptHost {
             workspace,
             run_command,
+            principal,
             database,
             is_read_only: eval.is_read_only || cached.script.is_read_only,
             micros: None,
@@ -71,6 +72,7 @@ pub(super) fn eval(
 struct ScriptHost<'w, 'a> {
     workspace: &'w mut Workspace<'a>,
     run_command: RunCommand,
+    principal: Principal,
     database: Database,
     is_read_only: bool,
     /// What `TIME` returns during this run. It is not the time of the frame, because sliding windows use it as a
@@ -86,6 +88,11 @@ impl ScriptHost<'_, '_> {
     fn execute(&mut self, words: &[&[u8]]) -> Outcome {
         let (service, arguments) = (self.workspace.service, &words[1..]);
         let command = table::resolve_call(words, self.is_read_only)?;
+        if let Principal::Client(user) = &self.principal
+            && let Some(right) = command.missing_right(user, self.database, arguments)
+        {
+            return Err(user.deny(command.name, right).into());
+        }
         match command.handler {
             Handler::Key(..)
             | Handler::Keys(_)
@@ -100,7 +107,7 @@ impl ScriptHost<'_, '_> {
                 let now = || service.store.local_node().date_in_micros();
                 let context = Context {
                     service,
-                    principal: &Principal::Unrestricted,
+                    principal: &self.principal,
                     caller: Caller::Script,
                     micros: *self.micros.get_or_insert_with(now),
                 };
@@ -145,7 +152,11 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn may_call(&self, words: &[&[u8]]) -> Option<bool> {
-        table::resolve(words).map(|_| true)
+        let (command, arguments) = (table::resolve(words)?, &words[1..]);
+        let Principal::Client(user) = &self.principal else {
+            return Some(true);
+        };
+        Some(command.accepts(arguments.len()) && command.missing_right(user, self.database, arguments).is_none())
     }
 
     fn log(&mut self, level: log::Level, message: String) {

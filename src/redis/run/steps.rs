@@ -45,6 +45,9 @@ pub(crate) struct Call<'a> {
     pub database: Database,
     #[serde(borrow)]
     pub words: Words<'a>,
+    /// The client's [rights](crate::auth::Principal::warrant), if the command [needs them](crate::redis::commands::definition::Command::warrant_of).
+    #[serde(with = "serde_bytes")]
+    pub warrant: &'a [u8],
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,6 +4,7 @@
 //! in place, and it is encoded once. A read at the origin has a workspace of its own.
 
 mod effects;
+mod room;
 mod undo;
 
 use std::cell::{Cell, RefCell};
@@ -16,6 +17,7 @@ use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use self::room::Counted;
 use self::undo::Savepoint;
 use super::catalog::TableCatalog;
 use crate::protocol::databases::Database;
@@ -60,6 +62,8 @@ struct Slot {
     is_written: bool,
     /// The depth of the innermost savepoint that has the state from before its changes.
     saved_at: usize,
+    /// Kept only while the room is limited.
+    counted: Counted,
 }
 
 pub(super) struct Workspace<'a> {
@@ -76,6 +80,10 @@ pub(super) struct Workspace<'a> {
     pub obstacle: Option<Obstacle>,
     /// The time that the scripts of the present request have taken.
     pub script_time: Duration,
+    /// How far the date is ahead of the cluster time, in which tables and frames give the expiry.
+    skew: i64,
+    /// True if writes can be refused for lack of room.
+    is_limited: bool,
     source: Source<'a>,
     local: &'a Local,
     limits: ValueLimits,
@@ -98,12 +106,15 @@ pub(super) struct Workspace<'a> {
 }
 
 impl<'a> Workspace<'a> {
-    pub fn new(service: &'a Service, local: &'a Local, source: Source<'a>, now: i64) -> Self {
+    pub fn new(service: &'a Service, local: &'a Local, source: Source<'a>, time: i64) -> Self {
+        let skew = local.node.date_of(0);
         Workspace {
             service,
             lookups: [0; 2],
             messages: Vec::new(),
-            now,
+            now: time + skew,
+            skew,
+            is_limited: matches!(source, Source::Frame(draft) if draft.is_limited()),
             allowance: MAX_WORKING_BYTES,
             obstacle: None,
             script_time: Duration::ZERO,
@@ -154,6 +165,9 @@ impl<'a> Workspace<'a> {
     pub fn end_request(&mut self, mut on_change: impl FnMut(&[u8])) {
         assert!(self.savepoints.is_empty(), "a request ends as a whole");
         (self.copied, self.sent, self.script_time) = (0, 0, Duration::ZERO);
+        if self.is_limited {
+            self.admit(false).expect("nothing is refused");
+        }
         for position in self.written.drain(..) {
             let slot = &mut self.slots[position];
             slot.is_written = false;
@@ -240,6 +254,7 @@ impl<'a> Workspace<'a> {
             && !put.only_if_absent
             && put.expiry != Expiry::Keep
             && self.savepoints.is_empty()
+            && !self.is_limited
             && let Ok(()) = self.local.limits.check_sizes(key.len(), put.value.len())
             && self.position_of(key).is_none()
             && self.draft().epoch().closed.is_empty()
@@ -250,10 +265,15 @@ impl<'a> Workspace<'a> {
 
     fn add_slot(&mut self, key: Key<'_>, may_be_stored: bool, entry: Option<Entry>) -> usize {
         let position = self.slots.len();
+        let mut state = KeyState::new(entry, self.now, self.limits);
+        if let Expiry::At(time) = &mut state.expiry {
+            *time = time.saturating_add(self.skew);
+        }
         self.slots.push(Slot {
+            counted: if self.is_limited { Counted::of(key.bytes, &state) } else { Counted::default() },
             key: key.bytes.into(),
             point: key.point,
-            state: KeyState::new(entry, self.now, self.limits),
+            state,
             may_be_stored,
             is_dirty: false,
             is_written: false,
@@ -286,6 +306,9 @@ impl<'a> Workspace<'a> {
                 self.save(position);
                 self.slots[position].state.delete();
             }
+        }
+        if self.flushed != flushed {
+            self.draft().admit_flush();
         }
         self.flushed = flushed;
     }
@@ -363,7 +386,6 @@ impl Keys for Workspace<'_> {
         self.draft().wait_for_tail()?;
         let catalog = TableCatalog {
             draft: self.draft(),
-            now: self.now,
             limits: self.limits,
             flushed: Cell::new(self.flushed),
             expired: RefCell::default(),

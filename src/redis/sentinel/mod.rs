@@ -2,7 +2,8 @@
 //!
 //! Every node serves every key, but clients take two different answers for a failover. The nodes therefore agree on
 //! one master, and call the others replicas. Each node surveys all members twice a second. `election` finds the master
-//! in their reports, and `topology` describes the result to clients.
+//! in their reports, and `topology` describes the result to clients. With a log, the configuration has the reports, and
+//! its leader is the master.
 //!
 //! A node names no master while its answer could differ from the majority's. It also closes its connections when their
 //! clients would be better off elsewhere, because many clients ask a Sentinel only when they connect.
@@ -24,9 +25,10 @@ use self::report::State;
 use super::pubsub::broadcast;
 use super::pubsub::hub::Hub;
 use super::pubsub::names::Kind;
+use super::state::engine::Engine;
 use crate::base::location::Location;
 use crate::diststore::BusTopic;
-use crate::store::store::Store;
+use crate::store::local::Epoch;
 use crate::sys::{Instant, Mutex, thread};
 
 pub(crate) use self::election::DOWN_AFTER;
@@ -100,10 +102,10 @@ impl Sentinel {
 
     /// Returns what this node may tell clients, if anything. A node that has just begun to serve, or has just lost
     /// contact, waits for up to `patience`.
-    pub fn topology(&self, store: &Store, patience: Duration) -> Option<Arc<Topology>> {
+    pub fn topology(&self, store: &Engine, patience: Duration) -> Option<Arc<Topology>> {
         let deadline = Instant::now() + patience;
         loop {
-            let (serves, has_contact) = (store.serves_clients(), store.bus.receiver.review());
+            let (serves, has_contact) = (store.serves_clients(), store.has_contact());
             let known = self.knowledge.lock();
             if !serves && known.health == Health::Down {
                 return None;
@@ -122,11 +124,11 @@ impl Sentinel {
     }
 
     /// Returns this node's answer to a member's survey.
-    pub fn answer(&self, store: &Store, name: &[u8]) -> Option<String> {
+    pub fn answer(&self, store: &Engine, name: &[u8]) -> Option<String> {
         (name == self.name.as_bytes()).then(|| self.report(store).to_string())
     }
 
-    fn report(&self, store: &Store) -> Report {
+    fn report(&self, store: &Engine) -> Report {
         let serves = store.serves_clients();
         let known = self.knowledge.lock();
         let state = if !serves {
@@ -136,17 +138,26 @@ impl Sentinel {
         } else {
             State::Replica
         };
+        self.report_as(state, known.election.epoch)
+    }
+
+    /// Returns what the configurations of a log keep about this node.
+    pub fn card(&self) -> String {
+        format!("{}\n{}", self.name, self.report_as(State::Replica, 0))
+    }
+
+    fn report_as(&self, state: State, epoch: u64) -> Report {
         Report {
             address: self.address.clone(),
             state,
-            epoch: known.election.epoch,
+            epoch,
             run_id: self.run_id.clone(),
             sentinel_port: self.sentinel_port,
         }
     }
 
     /// Returns the age from which connections must be closed now, if any must. Call it several times a second.
-    pub fn review(&self, store: &Store) -> Option<Duration> {
+    pub fn review(&self, store: &Engine) -> Option<Duration> {
         if self.pauses.tick() {
             warn!(
                 "this node has been frozen, so it closes its Redis connections and drops their waiting commands"
@@ -178,7 +189,7 @@ impl Sentinel {
 
     /// Asks for the members' reports, and announces any change to the subscribers of each port. Blocks until every
     /// member has answered or has been removed. Returns the pause before the next survey.
-    pub fn survey(&self, store: &Store, hubs: &[(Port, Arc<Hub>)]) -> Duration {
+    pub fn survey(&self, store: &Engine, hubs: &[(Port, Arc<Hub>)]) -> Duration {
         let (node, generation) = (store.local_node(), store.local_node().generation());
         let (reports, mut known) = (self.collect_reports(store), self.knowledge.lock());
         let now = Instant::now();
@@ -191,9 +202,11 @@ impl Sentinel {
         };
         known.cut_off_since = None;
         let (members, seconds) = (node.ring().len(), node.time().unsigned_abs() / 1000);
-        let election = &mut known.election;
-        let Some(master) = election.on_survey(&reports, &self.address, members, now, seconds)
-        else {
+        let master = match store {
+            Engine::PerKey(_) => known.election.on_survey(&reports, &self.address, members, now, seconds),
+            Engine::Log(_) => reports.iter().find(|it| it.state == State::Master),
+        };
+        let Some(master) = master else {
             return ELECTION_INTERVAL;
         };
         let topology = Arc::new(Topology::new(master, &reports, known.topology.as_deref()));
@@ -212,11 +225,31 @@ impl Sentinel {
                 }
             }
         }
-        SURVEY_INTERVAL
+        if store.log().is_some() { ELECTION_INTERVAL } else { SURVEY_INTERVAL }
+    }
+
+    /// Returns the reports of the members that are not leaving. The first is the master.
+    fn reports_in(&self, epoch: &Epoch) -> Vec<Report> {
+        let (layout, mut reports) = (&epoch.layout, Vec::<Report>::new());
+        for seat in (layout.leader..epoch.size()).chain(0..layout.leader) {
+            if let Some((name, card)) = layout.offers[seat].sentinel.as_ref().and_then(|it| it.rsplit_once('\n'))
+                && let Some(report) = Report::parse(card.as_bytes())
+                && name == self.name
+                && epoch.placement.members().any(|it| it.location == *epoch.location(seat))
+            {
+                let state = if reports.is_empty() { State::Master } else { State::Replica };
+                reports.push(Report { state, epoch: epoch.id.era + epoch.id.epoch, ..report });
+            }
+        }
+        reports
     }
 
     /// Returns None if this node is cut off from the majority.
-    fn collect_reports(&self, store: &Store) -> Option<Vec<Report>> {
+    fn collect_reports(&self, store: &Engine) -> Option<Vec<Report>> {
+        let store = match store {
+            Engine::PerKey(store) => store,
+            Engine::Log(log) => return Some(self.reports_in(&*log.local().epoch().filter(|_| store.has_contact())?)),
+        };
         let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"");
         let answers = store.bus.try_send(&[question])?.wait();
         let answers = answers.into_iter().flatten();

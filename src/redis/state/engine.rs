@@ -91,7 +91,10 @@ impl Engine {
     pub fn memory(&self) -> (usize, Option<usize>) {
         match self {
             Engine::PerKey(store) => store.memory(),
-            Engine::Log(store) => (store.local().table.bytes(), None),
+            Engine::Log(store) => {
+                let (memory, table) = (&store.local().memory, &store.local().table);
+                (memory.counted(table.usage()), memory.limit().map(|_| memory.present_limit()))
+            }
         }
     }
 
@@ -101,6 +104,24 @@ impl Engine {
             Engine::PerKey(store) => store.serves_clients(),
             Engine::Log(store) => store.serves_clients(),
         }
+    }
+
+    /// Returns true if this node has heard from the majority lately.
+    pub fn has_contact(&self) -> bool {
+        match self {
+            Engine::PerKey(store) => store.bus.receiver.review(),
+            Engine::Log(store) => store.local().epoch().is_some_and(|it| store.local().has_lease(&it)),
+        }
+    }
+
+    /// Returns the number of members that are out of reach, or that died before this process started.
+    pub fn absent_members(&self) -> usize {
+        let status = match self {
+            Engine::PerKey(store) => store.lease_status(),
+            Engine::Log(store) => store.lease_status(),
+        };
+        let (node, voters) = (self.local_node(), status.map_or(0, |it| it.configuration.voters().count()));
+        node.out_of_reach().len().max(voters.saturating_sub(node.ring().len()))
     }
 
     /// Returns the number of nodes that are sure to hold an acknowledged write of any key.
@@ -122,7 +143,7 @@ impl Engine {
     pub fn evicted(&self) -> Option<u64> {
         match self {
             Engine::PerKey(store) => store.evictor.evicted(),
-            Engine::Log(_) => None,
+            Engine::Log(store) => store.evicted(),
         }
     }
 
@@ -135,7 +156,11 @@ impl Engine {
                 local.check_serving()?;
                 local.wait_until_applied(local.read().arrived, deadline)?;
                 let epoch = local.epoch().ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
-                store.log.holders.count((&epoch, local.applied()))
+                let mut counts = store.log.holders.count((&epoch, local.applied()))?;
+                for count in &mut counts {
+                    count.expiries += i128::from(store.node.date_of(0)) * i128::from(count.expiring);
+                }
+                Ok(counts)
             }
         }
     }

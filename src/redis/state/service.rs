@@ -283,7 +283,7 @@ impl Listener for Service {
             BusTopic::FIND_SENTINEL => data(
                 self.sentinel
                     .as_ref()?
-                    .answer(self.store.per_key(), name)?
+                    .answer(&self.store, name)?
                     .into(),
             ),
             BusTopic::IDLE_TIME => count(self.store.per_key().idle_time(name)?.as_secs() as usize),

@@ -47,7 +47,7 @@ pub(crate) struct Barrier<'a> {
 struct Candidate<'a> {
     member: VotingMember,
     seal: &'a Seal,
-    offer: Offer,
+    offer: &'a Offer,
     share: Share,
 }
 
@@ -77,6 +77,7 @@ pub(crate) fn found(identity: Identity, members: &[VotingMember], offers: &[Offe
         cut: 0,
         version: 0,
         shares: place(members, replicas).into_iter().map(share).collect(),
+        offers: offers.to_vec(),
         absent: Vec::new(),
     }
 }
@@ -129,6 +130,7 @@ impl<'a> Barrier<'a> {
             leader: self.choose_leader(&candidates),
             cut,
             version: versions.fold(layout.version, Ord::max),
+            offers: candidates.iter().map(|it| it.offer.clone()).collect(),
             shares: candidates.into_iter().map(|it| it.share).collect(),
             absent: absent_shares,
         };
@@ -160,7 +162,7 @@ impl<'a> Barrier<'a> {
                 candidates.push(Candidate {
                     member: member.clone(),
                     seal,
-                    offer: claim.offer,
+                    offer: &claim.offer,
                     share: Share::default(),
                 });
             } else {

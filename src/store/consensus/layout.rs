@@ -51,6 +51,7 @@ pub struct Layout {
     pub version: i64,
     /// The share of each member.
     pub shares: Vec<Share>,
+    pub offers: Vec<Offer>,
     /// The share of each absent member. No member holds these ranges, so they are *closed* to reads and writes.
     pub absent: Vec<Share>,
 }
@@ -101,12 +102,14 @@ pub struct Claim {
 }
 
 /// What a node was started with.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
     /// Its `--replicas`.
     pub replicas: Option<usize>,
     /// Only a node with a Redis port can run Redis commands.
     pub has_redis: bool,
+    /// What its Sentinel tells the others about itself, if it has one.
+    pub sentinel: Option<String>,
 }
 
 impl Claim {

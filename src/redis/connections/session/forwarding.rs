@@ -36,8 +36,10 @@ impl Session {
         effort: Effort,
     ) -> Handled {
         let (arguments, database) = (&words[1..], self.client.database);
+        let warrant = command.warrant_of(&self.client);
         let call = || Call {
             database,
+            warrant: &warrant,
             words: Words::of(words),
         };
         if matches!(command.handler, Handler::Across(across) if across.may_block)
@@ -84,7 +86,7 @@ impl Session {
     pub(super) fn forward_exec(&mut self) -> Result<Option<Reply>, Reply> {
         let is_watching = self.transaction.is_watching();
         let queue = mem::take(&mut self.transaction).into_queue()?;
-        of(&mut self.forwarder).add_exec(self.client.resp, is_watching, queue);
+        of(&mut self.forwarder).add_exec(&self.client, is_watching, queue);
         Ok(None)
     }
 

@@ -12,6 +12,7 @@ use crate::store::log::{Draft, Seat};
 /// What the commands of a frame have done.
 pub(in crate::redis::run) struct Effects {
     flushed: Databases,
+    skew: i64,
     slots: SmallVec<Slot, 2>,
     messages: Vec<(Seat, Vec<u8>)>,
 }
@@ -21,6 +22,7 @@ impl Workspace<'_> {
         assert!(self.written.is_empty(), "the last request has ended");
         Effects {
             flushed: self.flushed,
+            skew: self.skew,
             slots: self.slots,
             messages: self.messages,
         }
@@ -39,7 +41,8 @@ impl Effects {
             let (bytes, point, mut state) = (&slot.key[..], slot.point, slot.state);
             if slot.is_dirty && (slot.may_be_stored || state.exists()) {
                 let value = state.take_value(bytes, is_better_large, usize::MAX);
-                let value = value.map(|value: Value| value.until(state.expiry.date(state.now)));
+                let expiry = state.expiry.date(state.now).map(|date| date.saturating_sub(self.skew));
+                let value = value.map(|value: Value| value.until(expiry));
                 draft.put(Key { point, bytes }, Entry { version, value });
             }
         }

@@ -31,7 +31,7 @@ impl Core {
             let report = reports.find(|it| it.sender.node.location == *location)?;
             let claim = report.claim.as_ref().filter(|it| it.epoch.is_none())?;
             members.push(report.sender.clone());
-            offers.push(claim.offer);
+            offers.push(claim.offer.clone());
         }
         let mut first = plan.with_members(members)?;
         let identity = Identity::from(self.me.voter) << 64 | Identity::from(random);
