@@ -22,7 +22,8 @@ use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
-use crate::store::consensus::layout::Offer;
+use crate::auth::Users;
+use crate::store::work_memory::WorkMemory;
 use crate::store::log_store::{LogStore, Settings, Stored};
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
@@ -39,15 +40,7 @@ const PORTS: u16 = 25;
 const MEMORY_PER_ARENA: u64 = 128 << 20;
 
 /// The options that a store on the log does not have.
-const WITHOUT_LOG: [&str; 7] = [
-    "sync",
-    "restore_as",
-    "max_memory",
-    "max_work_memory",
-    "cache",
-    "redis_sentinel",
-    "users",
-];
+const WITHOUT_LOG: [&str; 2] = ["sync", "restore_as"];
 
 const EXAMPLES: &[&str] = &[
     "storeserver                           # on one host, in several terminals",
@@ -334,7 +327,7 @@ fn listed_founders(peers: &[Location]) -> Option<usize> {
 }
 
 /// Runs a node whose store is on the log, until it has left the cluster.
-fn run_on_log(options: &Options, mut bind: BindOptions, redis: Option<RedisServer>) -> Result<(), Error> {
+fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (redis, users): (Option<RedisServer>, Option<Users>)) -> Result<(), Error> {
     let stored = options.data.as_deref().map(Stored::open).transpose()?;
     let stored = stored.unwrap_or_default();
     let (mut former_members, is_returning) = (stored.former_members(), stored.network().is_some());
@@ -342,14 +335,20 @@ fn run_on_log(options: &Options, mut bind: BindOptions, redis: Option<RedisServe
         bind.network = Some(id.to_owned());
     }
     let node = bind_node(options, &mut bind, is_returning)?;
+    if let Some(users) = users {
+        node.endpoint().restrict_to(users, &bind)?;
+    }
+    let limits = options.limits(memory.limit.unwrap_or(usize::MAX));
+    let work_memory = options.max_work_memory.map(|bytes| WorkMemory::limited(bytes, limits.value)).transpose()?;
+    let in_container = memory.container.map(|it| WorkMemory::new(Some(it.work_memory)));
     let mut peers = options.node.peers(&node);
     let cluster_size = options.cluster_size.map(usize::from);
     let settings = Settings {
-        offer: Offer {
-            replicas: options.replicas.map(usize::from),
-            has_redis: redis.is_some(),
-        },
-        limits: options.limits(usize::MAX),
+        replicas: options.replicas.map(usize::from),
+        cache: options.cache_keys()?,
+        work_memory: in_container.or(work_memory).unwrap_or_else(|| WorkMemory::beside(limits.memory)),
+        container: memory.container,
+        limits,
         max_collection: options.max_value.unwrap_or(DEFAULT_COLLECTION),
         cluster_size: cluster_size.unwrap_or(0),
         founders: cluster_size.or(listed_founders(&peers)).unwrap_or(1),
@@ -363,11 +362,17 @@ fn run_on_log(options: &Options, mut bind: BindOptions, redis: Option<RedisServe
         node.add_seeds(Vec::from_iter(former_members)).map_err(Error::Io)?;
     }
     let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);
-    match redis {
-        Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve)?,
-        None => serve()?,
+    let served = match redis {
+        Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve),
+        None => serve(),
+    };
+    match served.err().or_else(|| store.log.failure()) {
+        Some(failure) if options.data.is_none() && store.local().table.keys() > 0 => {
+            let page = |cursor: &_, range: &_| store.keys.scan_local(cursor, range, true, usize::MAX).map_err(Error::Data);
+            Err(rescue::save_keys(&page, node.location(), failure))
+        }
+        failure => failure.map_or(Ok(()), Err),
     }
-    store.log.failure().map_or(Ok(()), Err)
 }
 
 /// Runs the node until it has left the cluster.
@@ -395,7 +400,7 @@ fn run(
         .bind(&mut bind, &options.node.limits, users.as_ref())?;
     cli::fit_to_threads(&mut bind, redis.is_some());
     if options.one_log {
-        return run_on_log(options, bind, redis);
+        return run_on_log(options, &memory, bind, (redis, users));
     }
     let sync = match options.sync.as_str() {
         "interval" => SyncMode::Interval,
@@ -462,7 +467,9 @@ fn run(
         None => serve(),
     };
     match served.err().or_else(|| handler.failure()) {
-        Some(failure) => Err(rescue::save_keys(&handler, node.location(), failure)),
-        None => Ok(()),
+        Some(failure) if handler.volatile_keys() > 0 => {
+            Err(rescue::save_keys(&|cursor, range| handler.local_page(cursor, range), node.location(), failure))
+        }
+        failure => failure.map_or(Ok(()), Err),
     }
 }

@@ -64,7 +64,7 @@ impl Ranges {
     }
 
     pub fn covers(&self, other: &Ranges) -> bool {
-        (other - self).is_empty()
+        self == other || (other - self).is_empty()
     }
 
     pub fn overlaps(&self, other: &Ranges) -> bool {
@@ -84,11 +84,15 @@ impl Ranges {
     }
 
     fn combine(&self, other: &Ranges, keep: fn(bool, bool) -> bool) -> Ranges {
-        let mut points = Vec::from_iter(self.bounds().chain(other.bounds()));
-        points.sort();
-        let mut result = Ranges::NONE;
-        for point in points {
-            result.set_from(point, keep(self.contains(point), other.contains(point)));
+        let (mut result, mut own, mut others) = (Ranges::NONE, 0, 0);
+        // `own` and `others` count the flips so far, so each is odd inside its set.
+        while let Some(point) = match (self.0.get(own), other.0.get(others)) {
+            (Some(one), Some(other)) => Some(one.min(other)),
+            (one, other) => one.or(other),
+        } {
+            own += usize::from(self.0.get(own) == Some(point));
+            others += usize::from(other.0.get(others) == Some(point));
+            result.set_from(*point, keep(own % 2 == 1, others % 2 == 1));
         }
         result
     }

@@ -1,12 +1,14 @@
 //! The store's operations in the form that a protocol above the store needs: with typed errors, in batches,
 //! and without blocking where that is possible. All expiry times here are dates in milliseconds since 1970.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 pub(crate) use super::client_reads::walk::Walk;
 pub(crate) use super::cluster::situation::Situation;
 pub(crate) use super::replica_reads::Purpose;
+use super::consensus::LeaseStatus;
 use super::replica_reads::{Answer, ForwardedRead};
 pub(crate) use super::storage::notices::RENEWAL as NOTICE_RENEWAL;
 use super::store::Store;
@@ -141,13 +143,8 @@ impl Store {
         Situation::of(&self.view)
     }
 
-    /// Returns the number of members that are out of reach, or that are away and keep their votes.
-    pub(crate) fn absent_members(&self) -> usize {
-        let (node, status) = (&self.view.node, self.view.agreement.lease_status());
-        let voters = status.map_or(0, |it| it.configuration.voters().count());
-        node.out_of_reach()
-            .len()
-            .max(voters.saturating_sub(node.ring().len()))
+    pub(crate) fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
+        self.view.agreement.lease_status()
     }
 
     /// Returns the present date on the clock by which values expire.
@@ -365,7 +362,7 @@ impl Store {
         priority: Priority,
     ) -> Result<Walk<'a>, StoreError> {
         self.guard.admit_call()?;
-        Ok(Walk::new(&self.lister, prefix, priority))
+        Ok(Walk::new(&self.lister.cluster, prefix, priority))
     }
 
     /// Returns the first `limit` keys that start with `prefix` and are not smaller than `first`, in byte order.

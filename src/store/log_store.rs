@@ -3,23 +3,31 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use log::{info, warn};
 
 use super::consensus::layout::Offer;
-use super::consensus::{Agreement, Consensus, PromiseFile};
-use super::keys::{self, Keys};
+use super::consensus::{Agreement, Consensus, LeaseStatus, PromiseFile};
+use super::CacheKeys;
+use super::client_reads::lister::Lister;
+use super::container::{Container, gauge};
+use super::keys::{self, Keys, Watches};
+use super::large_values::uploads::Uploads;
+use super::traffic::Traffic;
 use super::local::{Checkpoint, Disk, Local};
 use super::log::Log;
 use super::members::Members;
 use super::moves::{self, Progress};
+use super::storage::memory::MemoryBudget;
 use super::table::Table;
 use super::work_memory::WorkMemory;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::node::Node;
+use crate::protocol::PROTOCOL;
 use crate::protocol::limits::{MAX_COLLECTION, StoreLimits};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::ranges::Ranges;
@@ -36,8 +44,12 @@ const ALONE_TIME: Duration = Duration::from_secs(5);
 const IDLE_TIME: Duration = Duration::from_mins(10);
 
 pub(crate) struct Settings {
-    pub offer: Offer,
+    /// `--replicas`.
+    pub replicas: Option<usize>,
     pub limits: StoreLimits,
+    pub cache: CacheKeys,
+    pub work_memory: WorkMemory,
+    pub container: Option<Container>,
     /// The size up to which a collection may grow.
     pub max_collection: usize,
     /// `--cluster-size`, or 0.
@@ -97,12 +109,18 @@ pub(crate) struct LogStore {
     pub(super) received: Arc<Progress>,
     pub max_collection: usize,
     pub work_memory: Arc<WorkMemory>,
+    pub(super) watches: Arc<Watches>,
+    pub(super) lister: Arc<Lister<Keys>>,
+    pub(super) uploads: Arc<Uploads>,
+    pub(super) traffic: Arc<Traffic>,
+    cache: Arc<CacheKeys>,
     founders: usize,
 }
 
 impl LogStore {
     pub fn new(node: Node, settings: Settings, stored: Stored) -> LogStore {
         node.require_proof();
+        node.set_protocol(PROTOCOL);
         let is_returning = stored.network().is_some() || stored.end.standing.epoch.is_some();
         if is_returning {
             node.set_returning();
@@ -111,25 +129,37 @@ impl LogStore {
             node.defer_founding();
         }
         let (agreement, (disk, promises)) = (Arc::new(Agreement::for_log()), stored.directory.unzip());
-        let work_memory = Arc::new(WorkMemory::beside(settings.limits.memory));
         let table = (stored.table, stored.end.committed);
         let local = Local::new(node.clone(), agreement.clone(), settings.limits, table);
-        let own = (node.clone(), agreement.clone(), settings.offer);
+        if let Some(container) = settings.container {
+            local.memory.fit_into(container);
+        }
+        let own = (node.clone(), agreement.clone(), Offer { replicas: settings.replicas, ..Offer::default() });
         let log = Log::new(own, local, (disk, stored.end), keys::run);
         let members = Members::new(node.clone(), log.clone(), agreement.clone(), settings.cluster_size);
         let consensus = Consensus::new(node.clone(), agreement, members.clone(), log.stopped.clone());
         if let Some(file) = promises {
             consensus.use_file(file, settings.is_forced && is_returning);
         }
+        let advancing = Arc::downgrade(&consensus);
+        log.start(move || advancing.upgrade().iter().for_each(|it| it.advance()));
+        let (keys, local) = (Keys(log.clone()), log.local.clone());
+        let max_collection = settings.max_collection.min(MAX_COLLECTION);
+        let uploads = Uploads::new(local.limits.value, move |key, link| local.check_upload(key, link, max_collection));
         LogStore {
+            watches: Arc::new(Watches::new(&node, keys.clone())),
+            lister: Arc::new(Lister::new(keys.clone())),
+            uploads: Arc::new(uploads),
+            traffic: Arc::default(),
+            cache: Arc::new(settings.cache),
             node,
-            keys: Keys(log.clone()),
+            keys,
             log,
             members,
             consensus,
             received: Arc::default(),
-            max_collection: settings.max_collection.min(MAX_COLLECTION),
-            work_memory,
+            max_collection,
+            work_memory: Arc::new(settings.work_memory),
             founders: if is_returning { 0 } else { settings.founders },
         }
     }
@@ -139,14 +169,26 @@ impl LogStore {
         if self.founders > 1 || (self.founders == 1 && is_first) {
             self.members.found_with(self.founders);
         }
-        let (consensus, received) = (Arc::downgrade(&self.consensus), self.received.clone());
-        self.log.local.set_refusal(None);
-        self.log.start(move || consensus.upgrade().iter().for_each(|it| it.advance()));
-        self.log.spawn("mover", move |log| moves::run(log, &received));
-        self.log.spawn("expiry", |log| keys::sweep(log));
-        let consensus = self.consensus.clone();
-        consensus.begin(ProcessId::from(&self.node.snapshot().own), false);
-        self.log.spawn("consensus", move |_| consensus.run());
+        self.spawn("mover", |store| moves::run(&store.log, &store.received));
+        self.spawn("expiry", |store| keys::sweep(&store.log, || store.uploads.drop_idle()));
+        if self.local().memory.limit().is_some() {
+            self.spawn("eviction", |store| keys::evict(&store.log, &store.cache));
+            self.spawn("memory", |store| gauge(&store.log.stopped, store.memory(), &store.work_memory));
+        }
+        if Traffic::is_sampled(self.node.endpoint()) {
+            self.spawn("traffic", |store| store.traffic.run(&store.node, &store.log.stopped, store.memory()));
+        }
+        self.consensus.begin(ProcessId::from(&self.node.snapshot().own), false);
+        self.spawn("consensus", |store| store.consensus.run());
+    }
+
+    fn spawn(&self, name: &str, run: fn(&LogStore)) {
+        let store = self.clone();
+        self.log.spawn(name, move |_| run(&store));
+    }
+
+    fn memory(&self) -> (&MemoryBudget, &Table) {
+        (&self.local().memory, &self.local().table)
     }
 
     /// Leaves the ring, and waits until other members hold this node's ranges. Blocks.
@@ -155,6 +197,7 @@ impl LogStore {
     /// Fails if the node gives up while it may have the only copies of some keys.
     pub fn leave(&self) -> Result<(), Error> {
         self.node.leave();
+        self.watches.close();
         let (began, mut served_at) = (Instant::now(), Instant::now());
         while self.must_hand_over() && !self.log.stopped.wait_for(POLL) {
             if self.members.wait().is_none() {
@@ -195,7 +238,12 @@ impl LogStore {
         if !self.log.stopped.is_requested() {
             self.consensus.say_goodbye();
         }
+        self.watches.close();
         self.log.stop();
+    }
+
+    pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
+        self.members.agreement.lease_status()
     }
 
     pub fn local(&self) -> &Local {
@@ -207,6 +255,11 @@ impl LogStore {
         let (local, is_stopping) = (self.local(), self.node.endpoint().shutdown().is_requested());
         let is_member = local.epoch().is_some_and(|it| it.seat.is_some());
         is_member && local.check_serving().is_ok() && !is_stopping
+    }
+
+    /// Returns the number of values that have been evicted at this node's request, or None if no keys are a cache.
+    pub fn evicted(&self) -> Option<u64> {
+        (!self.cache.is_empty()).then(|| self.local().evicted.load(Relaxed))
     }
 
     /// Returns the number of nodes that are sure to hold an acknowledged write of any key.

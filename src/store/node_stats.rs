@@ -1,9 +1,58 @@
-//! The part of the reply to `stats` that does not depend on the keys.
+//! The parts of the status that do not depend on the keys.
+
+use serde_json::Value;
 
 use super::consensus::LeaseStatus;
 use super::traffic::redis_stats;
 use crate::diststore as wire;
+use crate::auth::Right;
+use crate::base::error::Error;
 use crate::node::Node;
+use crate::rpc::caller;
+use crate::status::key::KeyStatus;
+use crate::status::store::StoreStatus;
+use crate::sys::Mutex;
+
+/// Has the previous status, from which the speed of a rebalance follows. The lock is not held during a call.
+#[derive(Default)]
+pub(super) struct StatusPage(Mutex<Option<StoreStatus>>);
+
+impl StatusPage {
+    /// Returns the status of the cluster for the HTTP server.
+    pub fn read(&self, node: &Node) -> Result<Value, Error> {
+        let (now, before) = (node.time(), self.0.lock().take());
+        let status = StoreStatus::ask_once(node.dialer(), node.location(), before.as_ref())?;
+        let mut json = status.json();
+        json["history"] = status.history_json(now, node.date_of(now));
+        *self.0.lock() = Some(status);
+        Ok(json)
+    }
+}
+
+pub(super) fn key_page(node: &Node, key: &[u8]) -> Result<Value, Error> {
+    Ok(KeyStatus::ask(node.dialer(), node.location(), key)?.json())
+}
+
+/// Answers `stats` with what the caller may know. Any user gets what clients need for their locks and scans.
+pub(super) fn for_caller(is_detailed: bool, read: impl FnOnce() -> wire::NodeStats) -> thrift::Result<wire::NodeStats> {
+    if is_detailed {
+        caller::check("the status", Right::Monitor).map_err(String::from)?;
+    }
+    let stats = read();
+    if caller::has(Right::Monitor) {
+        return Ok(stats);
+    }
+    Ok(wire::NodeStats {
+        replicas: stats.replicas,
+        stops_on_split: stats.stops_on_split,
+        program: stats.program,
+        serving: stats.serving,
+        is_stopped: stats.is_stopped,
+        phase: stats.phase,
+        placement_id: stats.placement_id,
+        ..Default::default()
+    })
+}
 
 /// Returns the statistics about the node's ports, certificates, users, faults and voters. `is_detailed` adds those
 /// that take longer.

@@ -55,7 +55,7 @@ use crate::protocol::request::{Terms, WriteOutcome};
 use crate::protocol::stripes::Cursor;
 use crate::protocol::types::{Mutation, Refusal, call_deadline};
 use crate::protocol::versions::Entry;
-use crate::store::client_reads::lister::Lister;
+use crate::store::client_reads::lister::{Lister, Replicas};
 
 /// One node's part of the key-value store: its table of keys, its rebalance state, and its connections to
 /// other nodes.
@@ -161,7 +161,7 @@ impl Store {
             ),
             bus: Bus::new(&view, &peers, &storage, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
-            lister: Lister::new(&view, &peers, &guard),
+            lister: Lister::new(Replicas { view: view.clone(), peers: peers.clone(), guard: guard.clone() }),
             exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(&view, &peers, &storage, &throttle, &dedup, &large_values),
             source: PageSource::new(&view, &storage, &throttle, &lookup),
@@ -216,14 +216,7 @@ impl Store {
     /// # Errors
     /// Returns [`Error::Usage`] if the longest value could not be written within the limit.
     pub fn limit_work_memory(&mut self, bytes: usize) -> Result<(), Error> {
-        let max_value = self.storage.limits.value;
-        let least = WorkMemory::least_limit(max_value);
-        if bytes < least {
-            return Err(Error::Usage(format!(
-                "--max-work-memory must be at least {least} while --max-value is {max_value}"
-            )));
-        }
-        self.work_memory = Arc::new(WorkMemory::new(Some(bytes)));
+        self.work_memory = Arc::new(WorkMemory::limited(bytes, self.storage.limits.value)?);
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use log::warn;
 
 use super::cluster::watchdog::watch_calls;
+use super::container::gauge;
 use super::legacy::{Checker, SYNC_INTERVAL};
 use super::rebalance_driver::status_exchange::POLL_INTERVAL;
 use super::rebalance_driver::sweeper::LastSweep;
@@ -17,7 +18,7 @@ use super::traffic::Traffic;
 use super::writing::expiry::ExpiryScan;
 use crate::base::error::Error;
 use crate::protocol::placement::ProcessId;
-use crate::sys::{Instant, Mutex, anonymous_memory, thread};
+use crate::sys::{Instant, Mutex, thread};
 
 /// How long the mover thread waits for a change when the cluster is settled.
 const IDLE_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,9 +28,6 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The same while writes wait for a replica that is making room.
 const BUSY_ROOM_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How often a node in a container measures its memory.
-const GAUGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The main function of a background thread. It returns when the store stops.
 type Run = fn(&Store);
@@ -58,7 +56,8 @@ const THREADS: [(&str, Run); 10] = [
 ];
 
 const SAMPLER: (&str, Run) = ("traffic", |store| {
-    store.traffic.run(&store.view, &store.storage)
+    let (view, storage) = (&store.view, &store.storage);
+    store.traffic.run(&view.node, &view.stopped, (&storage.memory, &storage.table))
 });
 
 const GAUGE: (&str, Run) = ("memory", measure_memory);
@@ -190,20 +189,7 @@ fn make_room(store: &Store) {
 /// Runs the memory thread, which adapts the memory limits to the room in the node's container.
 fn measure_memory(store: &Store) {
     let storage = &store.storage;
-    while let Some(container) = storage.memory.container()
-        && !store.view.is_stopped()
-    {
-        let (resident, reserved) = (anonymous_memory(), store.work_memory.used());
-        // Requests reserve memory for their worst case, so only a part of it is resident.
-        let without = |reserved: usize| resident.saturating_sub(reserved / 2);
-        // What a request has borrowed is not available to keys.
-        let lasting = without(reserved.min(container.work_memory));
-        storage.memory.adapt(storage.table.usage(), lasting);
-        if let Some(bytes) = container.loan(without(reserved)) {
-            store.work_memory.lend(bytes);
-        }
-        store.view.rest(GAUGE_INTERVAL);
-    }
+    gauge(&store.view.stopped, (&storage.memory, &storage.table), &store.work_memory);
 }
 
 /// Runs the legacy thread, which keeps legacy nodes up to date and executes the one-way puts that are

@@ -9,10 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::cluster::view::View;
-use super::storage::Storage;
+use super::storage::memory::MemoryBudget;
+use super::table::Table;
 use crate::diststore::{RedisStats, RequestCounts, TrafficHistory, TrafficSample};
+use crate::node::Node;
 use crate::node::endpoint::Endpoint;
+use crate::base::shutdown::Shutdown;
 use crate::protocol::limits::{SAMPLE_MILLIS, SAMPLES};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::sys::{Instant, Mutex};
@@ -33,14 +35,13 @@ impl Traffic {
     }
 
     /// Takes samples until the store stops.
-    pub fn run(&self, view: &View, storage: &Storage) {
-        let node = &view.node;
+    pub fn run(&self, node: &Node, stopped: &Shutdown, (memory, table): (&MemoryBudget, &Table)) {
         // Clients may have been served before this thread started, so the first sample counts from zero.
         let mut before = Totals::zero();
-        while !view.is_stopped() {
+        while !stopped.is_requested() {
             let time = node.time();
             let next = nearest_sample_time(time).saturating_add(SAMPLE_MILLIS);
-            view.rest(Duration::from_millis(next.abs_diff(time)));
+            stopped.wait_for(Duration::from_millis(next.abs_diff(time)));
             let now = Totals::read(node.endpoint());
             self.add(TrafficSample {
                 at: nearest_sample_time(node.time()),
@@ -49,7 +50,7 @@ impl Traffic {
                 commands: growth(&before.commands, &now.commands),
                 hits: now.hits - before.hits,
                 misses: now.misses - before.misses,
-                memory: storage.memory.counted(storage.table.usage()) as i64,
+                memory: memory.counted(table.usage()) as i64,
             });
             before = now;
         }
@@ -63,10 +64,10 @@ impl Traffic {
         samples.push_back(sample);
     }
 
-    pub fn history(&self, storage: &Storage) -> TrafficHistory {
+    pub fn history(&self, memory: &MemoryBudget) -> TrafficHistory {
         TrafficHistory {
             samples: self.0.lock().iter().cloned().collect(),
-            memory_limit: storage.memory.limit().map(|limit| limit as i64),
+            memory_limit: memory.limit().map(|limit| limit as i64),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::base::error::Error;
 use crate::base::budget::Budget;
 use crate::protocol::limits::MAX_VALUE;
 
@@ -33,6 +34,17 @@ fn divide(bytes: usize) -> [usize; 3] {
 }
 
 impl WorkMemory {
+    /// Applies `--max-work-memory`. Fails if the longest value could not be written within that limit.
+    pub(crate) fn limited(bytes: usize, max_value: usize) -> Result<WorkMemory, Error> {
+        let least = WorkMemory::least_limit(max_value);
+        if bytes < least {
+            return Err(Error::Usage(format!(
+                "--max-work-memory must be at least {least} while --max-value is {max_value}"
+            )));
+        }
+        Ok(WorkMemory::new(Some(bytes)))
+    }
+
     pub(crate) fn new(limit: Option<usize>) -> WorkMemory {
         let [requests, primary, subscribers] = divide(limit.unwrap_or(usize::MAX)).map(Budget::new);
         WorkMemory {

@@ -15,19 +15,20 @@ use crate::base::plural::counted;
 use crate::client::bulk::dump::{DumpFormat, Source, dump_as};
 use crate::client::bulk::progress::Progress;
 use crate::protocol::types::unix_millis;
-use crate::store::store::Store;
+use crate::diststore::{KeyRange, ScannedKeys};
+use crate::protocol::stripes::Cursor;
 use crate::sys::{sync_all, sync_directory};
 
 /// The most files that nodes with the same port can save to one directory within a second.
 const MAX_NAMESAKES: usize = 100;
 
+/// Returns a page of the node's pairs.
+type Pages<'a> = &'a (dyn Fn(&Cursor, &KeyRange) -> Result<ScannedKeys, Error> + Sync);
+
 /// Saves the keys that would end with the process of the node at `location`. Returns its `failure`, extended by the
 /// name of the file or by the reason why there is none.
-pub(super) fn save_keys(store: &Store, location: &Location, failure: Error) -> Error {
-    if store.volatile_keys() == 0 {
-        return failure;
-    }
-    let outcome = save_anywhere(store, location);
+pub(super) fn save_keys(pages: Pages<'_>, location: &Location, failure: Error) -> Error {
+    let outcome = save_anywhere(pages, location);
     match failure {
         Error::Data(text) => Error::Data(format!("{text}; {outcome}")),
         // The kind of the error decides the exit status, so it must stay.
@@ -39,7 +40,7 @@ pub(super) fn save_keys(store: &Store, location: &Location, failure: Error) -> E
 }
 
 /// Saves the keys in the first directory that takes them, and describes the outcome.
-fn save_anywhere(store: &Store, location: &Location) -> String {
+fn save_anywhere(pages: Pages<'_>, location: &Location) -> String {
     // Under systemd, the working directory is read-only, and the temporary directory is deleted with the service.
     let directories = match env::var_os("STATE_DIRECTORY") {
         Some(list) if !list.is_empty() => env::split_paths(&list).collect(),
@@ -54,7 +55,7 @@ fn save_anywhere(store: &Store, location: &Location) -> String {
     let mut reasons = Vec::new();
     for directory in directories {
         let directory = path::absolute(&directory).unwrap_or(directory);
-        match save(store, &directory, &name) {
+        match save(pages, &directory, &name) {
             Ok((path, keys)) => {
                 return format!(
                     "saved {} to {}, which storeload can load; the values may be stale",
@@ -75,10 +76,10 @@ fn save_anywhere(store: &Store, location: &Location) -> String {
 }
 
 /// Writes a dump to a new file in `directory`, and syncs it. Returns its path and its number of keys.
-fn save(store: &Store, directory: &Path, name: &str) -> Result<(PathBuf, u64), Error> {
+fn save(pages: Pages<'_>, directory: &Path, name: &str) -> Result<(PathBuf, u64), Error> {
     let (path, file) = create(directory, name).map_err(Error::Output)?;
     let (source, progress) = (
-        Source::Node(&|cursor, range| store.local_page(cursor, range)),
+        Source::Node(pages),
         Progress::of(None),
     );
     // The end marker shows if a second signal has cut the file short.

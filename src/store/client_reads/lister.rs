@@ -6,6 +6,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyPage, KeyRange, PairPage, RingKeys, TStoreSyncClient};
+use crate::node::Node;
 use crate::protocol::databases::{DATABASES, MARKER};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, Placement};
@@ -33,11 +34,23 @@ const MAX_PAGE_BYTES: usize = 4 * 1024 * 1024;
 /// are built one at a time.
 const SMALL_PAGE_KEYS: usize = 1_000;
 
+/// The members of a store, as one of them reaches them.
+pub(crate) trait Cluster: Network + Sync {
+    /// Fails if this node may not serve clients.
+    fn admit_call(&self) -> Result<(), StoreError>;
+    fn node(&self) -> &Node;
+}
+
+/// The members of a store that replicates each key by itself.
+pub(crate) struct Replicas {
+    pub view: Arc<View>,
+    pub peers: Arc<Peers>,
+    pub guard: Arc<PartitionGuard>,
+}
+
 /// Lists the keys of the whole cluster for clients that talk to only one node. Shared between threads.
-pub(crate) struct Lister {
-    view: Arc<View>,
-    peers: Arc<Peers>,
-    guard: Arc<PartitionGuard>,
+pub(crate) struct Lister<C = Replicas> {
+    pub cluster: C,
     /// Held while a large page is collected from all members, so that this node builds one at a time. It guards
     /// no data, and no other kind of request takes it.
     listing: Mutex<()>,
@@ -45,12 +58,10 @@ pub(crate) struct Lister {
     taking_snapshot: Mutex<()>,
 }
 
-impl Lister {
-    pub fn new(view: &Arc<View>, peers: &Arc<Peers>, guard: &Arc<PartitionGuard>) -> Lister {
+impl<C: Cluster> Lister<C> {
+    pub fn new(cluster: C) -> Lister<C> {
         Lister {
-            view: view.clone(),
-            peers: peers.clone(),
-            guard: guard.clone(),
+            cluster,
             listing: Mutex::default(),
             taking_snapshot: Mutex::default(),
         }
@@ -68,7 +79,7 @@ impl Lister {
         cursor: &[u8],
         limit: i32,
     ) -> Result<KeyPage, StoreError> {
-        self.guard.admit_call()?;
+        self.cluster.admit_call()?;
         let max_keys = usize::try_from(limit).unwrap_or(0).min(MAX_PAGE_KEYS);
         if max_keys == 0 {
             return Err(RefusalKind::Invalid
@@ -78,7 +89,7 @@ impl Lister {
         let page_of = |max_keys| {
             let limits = PageLimits::new(max_keys, MAX_PAGE_BYTES);
             list(
-                SortedScan::new(self, (prefix, cursor), false),
+                SortedScan::new(&self.cluster, (prefix, cursor), false),
                 limits,
                 || deadline,
             )
@@ -112,7 +123,7 @@ impl Lister {
             &dyn Fn() -> Result<KeyPage, StoreError>,
         ) -> Result<KeyPage, StoreError>,
     ) -> Result<PairPage, StoreError> {
-        self.guard.admit_call()?;
+        self.cluster.admit_call()?;
         let deadline = call_deadline();
         let id = range
             .snapshot
@@ -122,14 +133,14 @@ impl Lister {
             range.first.unwrap_or_default(),
         );
         let page = within_budget(&|| {
-            let mut scan = SortedScan::new(self, (&prefix, &first), true);
+            let mut scan = SortedScan::new(&self.cluster, (&prefix, &first), true);
             scan.snapshot = Some(id);
             let limits = PageLimits::new(MAX_PAGE_PAIRS, MAX_PAGE_BYTES);
             list(scan, limits, || deadline).map_err(snapshot_refusal)
         });
         // A caller that has not got its first page cannot go on with the snapshot.
         if page.is_err() && range.snapshot.is_none() {
-            snapshot::release(self, id);
+            snapshot::release(&self.cluster, id);
         }
         let KeyPage { keys, mut cursor } = page?;
         // The snapshot must keep the content of a link until the caller has read it, so an empty page follows.
@@ -147,10 +158,10 @@ impl Lister {
         } else if has_all_databases && prefix.is_empty() {
             Some(from(MARKER, None))
         } else {
-            snapshot::release(self, id);
+            snapshot::release(&self.cluster, id);
             None
         };
-        Ok(PairPage::new(keys, next, self.view.node.has_legacy()))
+        Ok(PairPage::new(keys, next, self.cluster.node().has_legacy()))
     }
 
     fn take_snapshot(&self, deadline: Instant) -> Result<i64, StoreError> {
@@ -159,7 +170,7 @@ impl Lister {
             let reason = "this node is busy with other snapshots; try again";
             return Err(RefusalKind::Unavailable.because(reason));
         };
-        snapshot::take(self, deadline).map_err(snapshot_refusal)
+        snapshot::take(&self.cluster, deadline).map_err(snapshot_refusal)
     }
 
     /// Returns up to `max_keys` keys of `prefix` in ring order, from `first` on.
@@ -201,7 +212,7 @@ impl Lister {
         let mut totals = [Count::default(); DATABASES];
         for counts in self.ask_all(deadline, |member, id| member.count_keys(id))? {
             for (total, count) in totals.iter_mut().zip(counts) {
-                let date = self.view.node.date_of(count.average_expiry.unwrap_or(0));
+                let date = self.cluster.node().date_of(count.average_expiry.unwrap_or(0));
                 total.add(Count {
                     keys: count.keys,
                     expiring: count.expiring,
@@ -218,8 +229,8 @@ impl Lister {
         deadline: Instant,
         call: impl Fn(&mut Client, i64) -> thrift::Result<T> + Sync,
     ) -> Result<Vec<T>, StoreError> {
-        self.guard.admit_call()?;
-        let answers = Members::new(self).ask(deadline, |lister, member, placement| {
+        self.cluster.admit_call()?;
+        let answers = Members::new(&self.cluster).ask(deadline, |lister, member, placement| {
             lister.call(member, |client| call(client, placement.id() as i64))
         });
         answers.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))
@@ -236,7 +247,17 @@ fn snapshot_refusal(error: Error) -> StoreError {
     kind.because(error.to_string())
 }
 
-impl Network for Lister {
+impl Cluster for Replicas {
+    fn admit_call(&self) -> Result<(), StoreError> {
+        self.guard.admit_call()
+    }
+
+    fn node(&self) -> &Node {
+        &self.view.node
+    }
+}
+
+impl Network for Replicas {
     fn placement(&self) -> Placement {
         Placement::clone(self.view.routing().current())
     }

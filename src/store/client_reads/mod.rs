@@ -15,6 +15,7 @@ pub(super) mod fetch;
 pub(super) mod flat;
 pub(super) mod lister;
 mod local;
+pub(super) mod pages;
 pub(super) mod scan;
 pub(super) mod turn_taker;
 pub(super) mod walk;

@@ -8,18 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::local;
-use crate::base::batches::fitting;
-use crate::base::refusal::{RefusalKind, StoreError};
+use super::pages::{self, is_scanned, span_of};
+use crate::base::refusal::StoreError;
 use crate::diststore::{
-    KeyCount, KeyRange, ListedKey, RingKeys, ScannedKeys, SnapshotStep, SortedKeys,
+    KeyCount, KeyRange, RingKeys, ScannedKeys, SnapshotStep, SortedKeys,
 };
-use crate::protocol::collections::to_flat;
 use crate::protocol::databases::is_listed;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::scan::pages::OVERHEAD;
 use crate::protocol::scan::pages::{PAGE, SMALL_PAGE};
-use crate::protocol::stripes::{Cursor, STRIPES, stripe_of};
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::transactions::{Intent, is_record};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Value;
@@ -31,12 +30,10 @@ use crate::store::partitions::guard::PartitionGuard;
 use crate::store::rebalance::{Reason, Routing};
 use crate::store::replica_reads::{Lookup, Purpose};
 use crate::store::storage::Storage;
-use crate::store::table::{Listed, Page, Row, SortedPage, Span};
+use crate::store::storage::snapshots::Snapshots;
+use crate::store::table::{Listed, Row};
 use crate::store::writing::expiry::Expiry;
 use crate::sys::Instant;
-
-/// The bytes that a snapshot may keep in addition to the size of the table, because it must also remember new keys.
-const SPARE_ROOM: usize = 256 << 20;
 
 /// The pause before a snapshot looks for intents again.
 const INTENT_PAUSE: Duration = Duration::from_millis(1);
@@ -107,27 +104,17 @@ impl Scanner {
             }
             size_if_primary(&routing, row, with_values)
         };
-        let table = &self.storage.table;
-        let mut page = table.page_by(cursor, PAGE, end, |_| true, select);
-        // The cursor names the last key that was visited, and the caller may have no right to keys outside the prefix.
-        // Such a page therefore goes on to its next key, or to the end of the stripe.
-        while let Some(next) = &page.next
-            && next.after.as_ref().is_some_and(|key| !is_covered(key))
-        {
-            let rest = table.page_by(next, 1, next.stripe + 1, |_| true, select);
-            page.entries.extend(rest.entries);
-            page.pending.extend(rest.pending);
-            page.next = rest.next;
-        }
+        let mut page = pages::page_within(&self.storage.table, (cursor, end), span.prefix, select);
         match range.snapshot {
             Some(id) => {
                 let is_wanted = |key: &[u8]| span.contains(key) && is_covered(key);
-                self.turn_back(&mut page, id, cursor, is_wanted)?;
+                let restore = |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
+                pages::turn_back((&self.storage.snapshots, id), &mut page, cursor, is_wanted, restore)?;
             }
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, range, with_values, MAX_VALUE)?;
+        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(MAX_VALUE))?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, is_busy))
     }
@@ -156,7 +143,7 @@ impl Scanner {
                 lend(key, value);
             }
         }
-        let listed = self.listed(page.entries, range, with_values, max_flat)?;
+        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(max_flat))?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, false))
     }
@@ -173,10 +160,7 @@ impl Scanner {
         limit: i32,
         with_values: bool,
     ) -> thrift::Result<SortedKeys> {
-        let Ok(max_keys @ 1..) = usize::try_from(limit) else {
-            let reason = format!("the page limit is {limit}; it must be at least 1");
-            return Err(RefusalKind::Invalid.because(reason).into());
-        };
+        let max_keys = pages::page_limit(limit)?;
         let routing = self.settled_in(placement_id)?;
         let is_busy = self.throttle.is_busy(Instant::now());
         let max_bytes = if is_busy { SMALL_PAGE } else { PAGE };
@@ -184,11 +168,14 @@ impl Scanner {
         let table = &self.storage.table;
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
         match range.snapshot {
-            Some(id) => self.turn_back_sorted(&mut page, id, span_of(range), max_keys)?,
+            Some(id) => {
+                let restore = |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
+                pages::turn_back_sorted((&self.storage.snapshots, id), &mut page, (span_of(range), max_keys), restore)?;
+            }
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = self.listed(page.entries, range, with_values, MAX_VALUE)?;
+        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(MAX_VALUE))?;
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 
@@ -241,7 +228,7 @@ impl Scanner {
         }
         let routing = self.settled_in(placement_id)?;
         if step == SnapshotStep::KEEP {
-            let room = (self.storage.limits.memory / 4).min(table.bytes() + SPARE_ROOM);
+            let room = Snapshots::room(self.storage.limits.memory, table.bytes());
             return Ok(snapshots.keep(id, room)?);
         }
         let until = snapshots.hold(id)?;
@@ -259,91 +246,6 @@ impl Scanner {
             return Err(refused(
                 "a write or a transaction at this node has not ended in time",
             ));
-        }
-        Ok(())
-    }
-
-    /// Turns a page that begins at `cursor` into that page of a snapshot. The page may then end earlier.
-    fn turn_back(
-        &self,
-        page: &mut Page<Listed>,
-        snapshot: i64,
-        cursor: &Cursor,
-        is_wanted: impl Fn(&[u8]) -> bool,
-    ) -> Result<(), String> {
-        let is_within = |next: &Option<Cursor>, key: Key<'_>| {
-            next.as_ref()
-                .is_none_or(|next| (stripe_of(key), Some(key)) <= next.place())
-        };
-        // The table has been read first, and an entry is kept before it leaves the table.
-        let (mut kept, mut bytes) = (BTreeMap::new(), 0);
-        self.storage
-            .snapshots
-            .visit(snapshot, cursor, |key, entry| {
-                if !is_within(&page.next, key) {
-                    return false;
-                }
-                if is_wanted(key.bytes) {
-                    kept.insert(key.bytes.to_vec(), Listed::from(entry.clone()));
-                    bytes += key.bytes.len() + entry.size() + OVERHEAD;
-                    if bytes >= PAGE {
-                        let (stripe, after) = (stripe_of(key), Some(key.bytes.to_vec()));
-                        page.next = Some(Cursor { stripe, after });
-                    }
-                }
-                true
-            })?;
-        // The table returns its entries in ring order. Sorting hashes every key, so do it only if kept ones are added.
-        let (entries, has_kept) = (&mut page.entries, !kept.is_empty());
-        entries.truncate(entries.partition_point(|(key, _)| is_within(&page.next, Key::new(key))));
-        self.restore(kept, entries, &mut page.pending)?;
-        if has_kept {
-            entries.sort_by_cached_key(|(key, _)| (Key::new(key).point, key.clone()));
-        }
-        let count = fitting_into_page(&page.entries);
-        if count < page.entries.len() {
-            page.entries.truncate(count);
-            let last = &page.entries[count - 1].0;
-            let (stripe, after) = (stripe_of(Key::new(last)), Some(last.clone()));
-            page.next = Some(Cursor { stripe, after });
-        }
-        Ok(())
-    }
-
-    /// Works like [`turn_back`](Scanner::turn_back) for a page of `span` in byte order, with up to `max_keys` keys.
-    fn turn_back_sorted(
-        &self,
-        page: &mut SortedPage,
-        snapshot: i64,
-        span: Span<'_>,
-        max_keys: usize,
-    ) -> Result<(), String> {
-        let is_within =
-            |next: &Option<Vec<u8>>, key: &[u8]| next.as_deref().is_none_or(|next| key < next);
-        let (mut kept, mut bytes) = (BTreeMap::new(), 0);
-        let first = span.first.max(span.prefix);
-        self.storage
-            .snapshots
-            .visit_sorted(snapshot, first, |key, entry| {
-                if !span.contains(key) || !is_within(&page.next, key) {
-                    return false;
-                }
-                if is_listed(key, span.prefix) {
-                    if bytes >= PAGE {
-                        page.next = Some(key.to_vec());
-                        return false;
-                    }
-                    kept.insert(key.to_vec(), Listed::from(entry.clone()));
-                    bytes += key.len() + entry.size() + OVERHEAD;
-                }
-                true
-            })?;
-        page.entries.retain(|(key, _)| is_within(&page.next, key));
-        self.restore(kept, &mut page.entries, &mut page.pending)?;
-        page.entries.sort_by(|(one, _), (other, _)| one.cmp(other));
-        let count = fitting_into_page(&page.entries).min(max_keys);
-        if let Some((key, _)) = page.entries.drain(count..).next() {
-            page.next = Some(key);
         }
         Ok(())
     }
@@ -438,36 +340,6 @@ impl Scanner {
         Ok(())
     }
 
-    /// Encodes the entries of a page. A failure is not a refusal, because asking again would not help.
-    fn listed(
-        &self,
-        entries: Vec<(Vec<u8>, Listed)>,
-        range: &KeyRange,
-        with_values: bool,
-        max_flat: usize,
-    ) -> Result<Vec<ListedKey>, String> {
-        let mut listed = Vec::with_capacity(entries.len());
-        for (key, entry) in entries {
-            let value = match entry.value.filter(|_| with_values) {
-                Some(link) if entry.value_len > max_flat && range.accepts_links == Some(true) => {
-                    Some(link)
-                }
-                value => value
-                    .map(|value| to_flat(value, max_flat))
-                    .transpose()
-                    .map_err(|why| format!("cannot list the value of {}: {why}", Key::new(&key)))?,
-            };
-            listed.push(ListedKey {
-                key,
-                bytes: entry.value_len as i64,
-                version: entry.version,
-                expires_at: entry.expires_at.map(|time| self.view.node.date_of(time)),
-                value: value.map(|value| value.to_vec()),
-            });
-        }
-        Ok(listed)
-    }
-
     /// Checks that this node may answer a scan in the given placement, and returns the routing snapshot.
     ///
     /// # Errors
@@ -492,27 +364,6 @@ impl Scanner {
         // A listing that omits a key reports that key as missing, so it needs the same check as a read.
         self.guard.hidden.check_all_keys().map_err(String::from)?;
         Ok(routing)
-    }
-}
-
-/// Returns true if a scan of `prefix` covers the key. A scan without a prefix is how dumps read all databases.
-fn is_scanned(key: &[u8], prefix: &[u8]) -> bool {
-    prefix.is_empty() || is_listed(key, prefix)
-}
-
-/// Returns how many of the entries fit into a page. The kept entries can be as large again as a page of the table.
-fn fitting_into_page(entries: &[(Vec<u8>, Listed)]) -> usize {
-    let sizes = entries
-        .iter()
-        .map(|(key, entry)| key.len() + entry.value_len + OVERHEAD);
-    fitting(sizes, PAGE)
-}
-
-fn span_of(range: &KeyRange) -> Span<'_> {
-    Span {
-        prefix: range.prefix.as_deref().unwrap_or_default(),
-        first: range.first.as_deref().unwrap_or_default(),
-        limit: range.limit.as_deref(),
     }
 }
 

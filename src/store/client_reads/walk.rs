@@ -1,6 +1,6 @@
 //! `Walk`: lists all keys of the cluster that have a prefix, a part at a time and in no particular order.
 
-use super::lister::Lister;
+use super::lister::Replicas;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{KeyRange, ListedKey};
 use crate::protocol::scan::network_scan::NetworkScan;
@@ -13,20 +13,19 @@ const SORTED_PART: usize = 4096;
 
 /// A key that exists throughout the walk is listed exactly once.
 pub(crate) enum Walk<'a> {
-    ByKey(SortedScan<'a, Lister>),
-    ByPoint(NetworkScan<'a, Lister>),
+    ByKey(SortedScan<'a, Replicas>),
+    ByPoint(NetworkScan<'a, Replicas>),
 }
 
 impl<'a> Walk<'a> {
     /// An empty prefix covers all databases.
-    pub fn new(lister: &'a Lister, prefix: &'a [u8], priority: Priority) -> Walk<'a> {
+    pub fn new(cluster: &'a Replicas, prefix: &'a [u8], priority: Priority) -> Walk<'a> {
         if !prefix.is_empty() {
-            let mut scan = SortedScan::new(lister, (prefix, b""), false);
+            let mut scan = SortedScan::new(cluster, (prefix, b""), false);
             scan.priority = priority;
             return Walk::ByKey(scan);
         }
-        let mut scan = NetworkScan::new(
-            lister,
+        let mut scan = NetworkScan::new(cluster,
             KeyRange {
                 prefix: Some(prefix.to_vec()),
                 first: Some(Vec::new()),

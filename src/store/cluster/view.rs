@@ -62,7 +62,7 @@ pub(crate) struct View {
     rebalanced_revision: AtomicU64,
     routing: ArcSwap<Routing>,
     changes: ChangeSignal,
-    stopped: Shutdown,
+    pub stopped: Shutdown,
     /// The error that forced the store to shut down, if any. The lock is held only briefly.
     failure: Mutex<Option<Error>>,
 }

@@ -45,7 +45,7 @@ impl CacheKeys {
         self.exceptions.push(prefix.to_vec());
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.prefixes.is_empty()
     }
 
@@ -55,7 +55,7 @@ impl CacheKeys {
     }
 
     /// Visits the values in one stripe that may be evicted, each with the time since its last use.
-    pub(super) fn each_in(
+    pub(crate) fn each_in(
         &self,
         table: &Table,
         stripe: usize,

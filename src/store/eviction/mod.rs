@@ -14,7 +14,7 @@
 //! This module calls `writing` and the parts below it.
 
 mod cache_keys;
-mod victims;
+pub(super) mod victims;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

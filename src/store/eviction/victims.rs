@@ -22,7 +22,7 @@ const MAX_SAMPLE: usize = SAMPLE_FACTOR * MAX_VICTIMS;
 const MAX_KEY_BYTES: usize = 1 << 20;
 
 /// A value that may be evicted.
-pub(super) struct Candidate {
+pub(crate) struct Candidate {
     pub key: KeyBytes,
     pub point: u32,
     pub version: i64,
@@ -32,7 +32,7 @@ pub(super) struct Candidate {
 }
 
 #[derive(Default)]
-pub(super) struct Sample {
+pub(crate) struct Sample {
     wanted_bytes: usize,
     sampled_bytes: usize,
     key_bytes: usize,

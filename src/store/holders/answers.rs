@@ -13,7 +13,7 @@ use crate::protocol::large::{Content, ContentId};
 use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::stripes::{Cursor, STRIPES, stripe_at};
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, Value};
 use crate::store::consensus::configuration::ConfigurationId;
 use crate::store::consensus::layout::Identity;
 use crate::store::local::{Checkpoint, Epoch, Local};
@@ -176,14 +176,19 @@ impl Answers {
 
     fn ship(&self, Entry { version, value }: Entry) -> Shipped {
         let value = value.expect("the table has no tombstones");
-        if let Some(content) = value.large() {
-            let loan = (content.clone(), Instant::now());
-            self.loans.lock().insert(content.link.id, loan);
-        }
+        self.lend(&value);
         Shipped {
             version,
             value: value.to_vec().into(),
             expires_at: value.expires_at(),
+        }
+    }
+
+    /// Keeps the content of a large value for a while, so that its pieces can be read.
+    pub fn lend(&self, value: &Value) {
+        if let Some(content) = value.large() {
+            let loan = (content.clone(), Instant::now());
+            self.loans.lock().insert(content.link.id, loan);
         }
     }
 

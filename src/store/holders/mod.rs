@@ -36,7 +36,7 @@ pub(crate) use self::question::{Answer, KeyPage, Listing, Question, Shipped, Top
 pub(crate) struct Holders {
     pub answers: Answers,
     node: Node,
-    calls: Pool<Client>,
+    pub(super) calls: Pool<Client>,
 }
 
 /// Returns the error for an answer that does not suit its question.
@@ -94,6 +94,16 @@ impl Holders {
             Answer::Bytes(bytes) => Ok(bytes.into_vec()),
             _ => Err(misfit()),
         }
+    }
+
+    /// Asks the holders of a key in turn, this node first, until one answers. This node's table must be up to date.
+    pub fn ask_any(&self, key: Key<'_>, topic: impl Fn() -> Topic) -> Result<Answer, StoreError> {
+        let local = &self.answers.local;
+        let (epoch, mut answer) = (local.epoch().ok_or_else(not_held)?, Err(closed()));
+        for seat in epoch.seats_from_own().filter(|it| epoch.layout.shares[*it].held.contains(key.point)) {
+            answer = answer.or_else(|_| self.ask((&epoch, local.applied()), epoch.location(seat), topic()));
+        }
+        answer
     }
 
     /// Returns a page of the keys of the whole store. This node must have applied the frame of `at`.

@@ -20,19 +20,23 @@ const PAUSE: Duration = Duration::from_millis(100);
 const REST_FACTOR: u32 = 20;
 
 /// Sweeps the table again and again until the log stops. Each range is swept by the first of its holders.
-pub(crate) fn sweep(log: &Log) {
+/// `tidy` is called before each round.
+pub(crate) fn sweep(log: &Log, tidy: impl Fn()) {
     let (local, mut cursor, mut pause) = (&log.local, Cursor::default(), PAUSE);
     while !log.stopped.wait_for(pause) {
         pause = PAUSE;
+        tidy();
         let Some(epoch) = local.epoch().filter(|_| local.table.has_expiring()) else {
             continue;
         };
-        let earlier = epoch.layout.shares[..epoch.seat.unwrap_or(0)].iter();
+        // A node that is short of memory cannot wait for the others.
+        let is_tight = local.memory.is_tight(local.table.usage());
+        let earlier = epoch.layout.shares.iter().take(if is_tight { 0 } else { epoch.seat.unwrap_or(0) });
         let own = &epoch.held - &Ranges::from_iter(earlier.map(|share| &share.held));
         if own.is_empty() {
             continue;
         }
-        let (began, now) = (Instant::now(), local.date());
+        let (began, now) = (Instant::now(), local.clock());
         let select = |row: &Row<'_>| {
             let is_due = row.expires_at()? <= now && own.contains(row.key().point);
             is_due.then(|| row.key().bytes.len() + 1)
@@ -46,9 +50,9 @@ pub(crate) fn sweep(log: &Log) {
         // After a failure, the next sweep finds the same keys.
         let has_deleted = !keys.is_empty()
             && log
-                .call(Language::Keys, Request::Expire(keys).body())
+                .call(Language::Upkeep, Request::Expire(keys).body())
                 .is_ok();
-        pause = if has_deleted && has_more {
+        pause = if has_deleted && (has_more || is_tight) {
             time
         } else {
             PAUSE.max(time * REST_FACTOR)

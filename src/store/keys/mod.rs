@@ -3,15 +3,19 @@
 //! | part | job |
 //! |---|---|
 //! | this file | Answers reads at the origin, and sends everything else to the leader. |
-//! | `expiry` | Finds expired values. |
+//! | `watches`, `scan` | Wait for changes, and list keys. |
+//! | `expiry`, `eviction` | Find the values that should go. |
 //! | `run` | Runs requests at the leader. |
 //! | `request` | Defines the requests and their replies. |
 //! | `receipts` | Recognizes a retry. |
 
+mod eviction;
 mod expiry;
 mod receipts;
 mod request;
 mod run;
+mod scan;
+mod watches;
 
 use std::sync::Arc;
 
@@ -19,21 +23,24 @@ use serde::de::DeserializeOwned;
 use serde_bytes::Bytes;
 
 use self::request::{Fetched, Request};
+use super::holders::{Answer, Topic, misfit};
 use super::local::Obstacle;
 use super::log::{Language, Log, OnReply, Patience};
 use crate::base::encoding::decode;
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::large::Link;
+use crate::protocol::large::{ContentId, Link};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::is_record;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 
+pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
 pub(crate) use self::receipts::Attempt;
 pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
 pub(crate) use self::run::run;
+pub(crate) use self::watches::Watches;
 
 /// The native operations of one node. They block for about ten seconds at most.
 #[derive(Clone)]
@@ -42,6 +49,37 @@ pub(crate) struct Keys(pub Arc<Log>);
 impl Keys {
     /// Reads keys at one instant. If the values do not all fit into one message, it reads only the first keys.
     pub fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
+        let entries = self.read(keys)?.into_iter();
+        Ok(entries.map(|entry| entry.map(|it| self.0.local.dated(it))).collect())
+    }
+
+    pub fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        Ok(self.fetch(&[key])?.swap_remove(0))
+    }
+
+    /// Works like [`fetch_one`](Keys::fetch_one), but returns a value that fits into no message as its link.
+    pub fn fetch_link(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
+        let fetched = self.fetch_one(key);
+        if !fetched.as_ref().is_err_and(|e| e.kind() == RefusalKind::OverLimit) {
+            return fetched;
+        }
+        let topic = || Topic::Entries(vec![key.to_vec().into()]);
+        let Answer::Entries(mut entries) = self.0.holders.ask_any(Key::new(key), topic)? else {
+            return Err(misfit());
+        };
+        let entry = entries.pop().ok_or_else(misfit)?;
+        Ok(entry.map(|it| self.0.local.dated(it.into_entry(key))))
+    }
+
+    /// Returns a run of the records of a large value whose link a holder has given out.
+    pub fn read_piece(&self, key: &[u8], id: ContentId, first: usize) -> Result<Vec<u8>, StoreError> {
+        match self.0.holders.ask_any(Key::new(key), || Topic::Piece(id, first))? {
+            Answer::Bytes(piece) => Ok(piece.into_vec()),
+            _ => Err(misfit()),
+        }
+    }
+
+    fn read(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let local = &self.0.local;
         local.check_serving()?;
         keys.iter().try_for_each(|key| check_key(key.as_ref()))?;

@@ -81,7 +81,7 @@ impl Receipts {
         if let Some((_, receipt)) = self.receipts.iter().find(|(known, _)| *known == place) {
             return Ok(Some(receipt.clone()));
         }
-        if attempt.deadline < draft.clock || (attempt.is_retry && self.key.is_none()) {
+        if attempt.deadline < draft.local.clock() || (attempt.is_retry && self.key.is_none()) {
             return Err(RefusalKind::OutcomeUnknown.because(format!(
                 "this attempt cannot be told from an earlier one any more; the write {MAY_HAVE_TAKEN_EFFECT}"
             )));

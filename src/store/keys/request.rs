@@ -23,6 +23,11 @@ pub(super) enum Request<'a> {
     Fetch(Vec<&'a Bytes>),
     /// Deletes the values of these keys if they have expired. The reply is empty.
     Expire(Vec<ByteBuf>),
+    /// Deletes the keys that still have these versions. The reply is their number.
+    Evict(Vec<(ByteBuf, i64)>),
+    /// Asks for the names of all changed keys. The reply is empty, as is the next.
+    Names,
+    Snapshot(i64),
 }
 
 impl Request<'_> {
@@ -38,7 +43,8 @@ impl Request<'_> {
             attempts.extend(writes.iter().filter_map(|write| write.attempt));
         }
         match self {
-            Request::Write(_) => (),
+            Request::Write(_) | Request::Names | Request::Snapshot(_) => (),
+            Request::Evict(named) => keys.extend(named.iter().map(|(key, _)| key[..].into())),
             Request::Transaction(comparisons, _, attempt) => {
                 keys.extend(comparisons.iter().map(|it| it.key.into()));
                 attempts.extend(attempt);
@@ -75,13 +81,15 @@ pub(crate) enum Change<'a> {
     Touch,
     /// Replaces the value, and keeps the expiry.
     KeepTtl(#[serde(with = "serde_bytes")] &'a [u8]),
+    /// Puts a large value, given its link and all its records.
+    PutLarge(#[serde(with = "serde_bytes")] &'a [u8], #[serde(with = "serde_bytes")] &'a [u8]),
 }
 
 impl Change<'_> {
     pub(super) fn value(&self) -> Option<&[u8]> {
         match self {
             Change::Put(value) | Change::KeepTtl(value) => Some(value),
-            Change::Delete | Change::Increment(_) | Change::Touch => None,
+            Change::Delete | Change::Increment(_) | Change::Touch | Change::PutLarge(..) => None,
         }
     }
 }

@@ -1,19 +1,24 @@
 //! Runs the native requests at the leader.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+
+use serde_bytes::ByteBuf;
 
 use super::receipts::{Attempt, Receipt, Receipts};
 use super::request::{Change, Comparison, Expected, Fetched, Request, Write, Written};
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::to_flat;
+use crate::protocol::large::{Assembly, Attachment, Link};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, Executed, WriteOutcome};
 use crate::protocol::transactions::is_record;
 use crate::protocol::updates::{Update, increment};
 use crate::protocol::versions::{Entry, Value};
-use crate::store::log::{Draft, Received};
+use crate::store::log::{Allowance, Draft, Growth, Received};
+use crate::store::table::OVERHEAD as ROW_OVERHEAD;
 
 /// Runs requests, and replies to each.
 pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
@@ -22,7 +27,7 @@ pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
     draft.prefetch(|| decoded.iter().flat_map(Request::keys).collect());
     for (received, request) in requests.iter().zip(decoded) {
         let reply = match request {
-            Request::Write(writes) => encode(&write_each(draft, &writes)),
+            Request::Write(writes) => encode(&write_each(draft, &writes, Allowance::Limit)),
             Request::Transaction(comparisons, writes, attempt) => {
                 encode(&transact_once(draft, (&comparisons, &writes), attempt))
             }
@@ -32,6 +37,15 @@ pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
             }
             Request::Expire(keys) => {
                 keys.iter().for_each(|key| _ = get(draft, Key::new(key)));
+                Vec::new()
+            }
+            Request::Evict(victims) => encode(&evict(draft, &victims)),
+            Request::Names => {
+                draft.send_names(received);
+                Vec::new()
+            }
+            Request::Snapshot(id) => {
+                draft.begin_snapshot(id);
                 Vec::new()
             }
         };
@@ -68,13 +82,51 @@ fn get(draft: &mut Draft<'_>, key: Key<'_>) -> Result<Option<Entry>, StoreError>
     if !entry.as_ref().is_some_and(|it| it.has_expired(draft.time)) {
         return Ok(entry);
     }
-    let (version, value) = (draft.next_version(), None);
-    draft.put(key, Entry { version, value });
+    delete(draft, key, entry);
     draft.local.expired.fetch_add(u64::from(!is_record(key.bytes)), Relaxed);
     Ok(None)
 }
 
-fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>]) -> Vec<Written> {
+fn delete(draft: &mut Draft<'_>, key: Key<'_>, entry: Option<Entry>) {
+    let shrinkage = growth(key, entry.and_then(|it| it.value).as_ref(), None);
+    draft.admit(&[shrinkage], Allowance::Unlimited).expect("a deletion fits");
+    let (version, value) = (draft.next_version(), None);
+    draft.put(key, Entry { version, value });
+}
+
+fn evict(draft: &mut Draft<'_>, victims: &[(ByteBuf, i64)]) -> u64 {
+    let mut evicted = 0;
+    for (key, version) in victims {
+        let key = Key::new(key);
+        if let Ok(entry @ Some(Entry { version: present, .. })) = get(draft, key)
+            && present == *version
+        {
+            delete(draft, key, entry);
+            evicted += 1;
+        }
+    }
+    evicted
+}
+
+fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth {
+    let size = |value: &Value| {
+        let content = value.attachment().map_or(0, Attachment::memory);
+        (ROW_OVERHEAD + key.bytes.len() + value.len() + content + value.expires_at().map_or(0, |it| size_of_val(&it))) as i64
+    };
+    Growth {
+        point: key.point,
+        bytes: after.map_or(0, size) - before.map_or(0, size),
+    }
+}
+
+fn assemble(key: Key<'_>, link: &[u8], records: &[u8]) -> Value {
+    let mut assembly = Assembly::new(Link::within(link).expect("the origin has made the link"));
+    let content = assembly.add(records).and_then(|()| assembly.finish());
+    let content = Arc::new(content.expect("the origin has checked the records"));
+    Value::of(key.bytes, link).with_attachment(Attachment::of(content))
+}
+
+fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance) -> Vec<Written> {
     draft.reserve(writes.len());
     let points = writes.iter().map(|it| Key::new(it.key).point);
     let placed = writes.iter().zip(draft.local.table.prefetching(points));
@@ -82,7 +134,7 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>]) -> Vec<Written> {
     for (each, point) in placed {
         let key = Key { point, bytes: each.key };
         let Some(attempt) = &each.attempt else {
-            results.push(write(draft, key, each));
+            results.push(write(draft, key, each, allowance));
             continue;
         };
         if let Some(earlier) = open.take_if(|it| it.group != attempt.group()) {
@@ -94,8 +146,11 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>]) -> Vec<Written> {
             Ok(Some(Receipt::Write(written))) => written,
             Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
             Ok(None) => {
-                let written = write(draft, key, each);
-                receipts.add(attempt, Receipt::Write(written.clone()));
+                let written = write(draft, key, each, allowance);
+                // A full store must not be filled further by its refusals.
+                if !written.as_ref().is_err_and(|e| e.kind() == RefusalKind::OutOfSpace) {
+                    receipts.add(attempt, Receipt::Write(written.clone()));
+                }
                 written
             }
             Err(error) => Err(error),
@@ -109,7 +164,7 @@ fn reused_id() -> StoreError {
     RefusalKind::Invalid.because("a write and a transaction have the same id")
 }
 
-fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>) -> Written {
+fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>, allowance: Allowance) -> Written {
     let held = get(draft, key)?;
     let condition = write.if_version.map(Condition::Version);
     if let Some(outcome) = condition.and_then(|it| it.unmet(held.as_ref(), draft.time)) {
@@ -130,7 +185,11 @@ fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>) -> Written {
         }
         Change::Touch => update(Update::Touch, b""),
         Change::KeepTtl(value) => update(Update::KeepTtl, value),
+        Change::PutLarge(link, records) => Some(assemble(key, link, records).until(expiry)),
     };
+    if draft.is_limited() && allowance != Allowance::Unlimited {
+        draft.admit(&[growth(key, current.as_ref(), value.as_ref())], allowance)?;
+    }
     let version = draft.next_version();
     if existed || value.is_some() {
         draft.put(key, Entry { version, value });
@@ -151,14 +210,14 @@ fn transact_once(
     let mut keys = comparisons.iter().map(|it| it.key).chain(writes.iter().map(|it| it.key));
     keys.try_for_each(|key| draft.check_open(Key::new(key)))?;
     let Some(attempt) = &attempt else {
-        return Ok(transact(draft, comparisons, writes));
+        return transact(draft, comparisons, writes);
     };
     let mut receipts = Receipts::open(draft, attempt);
     match receipts.find(draft, attempt)? {
         Some(Receipt::Transaction(differing)) => Ok(differing),
         Some(Receipt::Write(_)) => Err(reused_id()),
         None => {
-            let differing = transact(draft, comparisons, writes);
+            let differing = transact(draft, comparisons, writes)?;
             receipts.add(attempt, Receipt::Transaction(differing));
             receipts.save(draft);
             Ok(differing)
@@ -167,14 +226,23 @@ fn transact_once(
 }
 
 /// All keys must be open.
-fn transact(draft: &mut Draft<'_>, comparisons: &[Comparison<'_>], writes: &[Write<'_>]) -> Option<usize> {
-    let differing = comparisons.iter().position(|it| !holds(draft, it));
-    if differing.is_none() {
-        for written in write_each(draft, writes) {
-            written.expect("a transaction only puts and deletes, which cannot fail");
-        }
+fn transact(draft: &mut Draft<'_>, comparisons: &[Comparison<'_>], writes: &[Write<'_>]) -> Result<Option<usize>, StoreError> {
+    if let Some(differing) = comparisons.iter().position(|it| !holds(draft, it)) {
+        return Ok(Some(differing));
     }
-    differing
+    if draft.is_limited() {
+        let mut changes = Vec::new();
+        for write in writes {
+            let (key, after) = (Key::new(write.key), write.change.value().map(|it| Value::of(write.key, it)));
+            let before = get(draft, key)?.and_then(|entry| entry.value);
+            changes.push(growth(key, before.as_ref(), after.as_ref()));
+        }
+        draft.admit(&changes, Allowance::Limit)?;
+    }
+    for written in write_each(draft, writes, Allowance::Unlimited) {
+        written.expect("a transaction only puts and deletes, which cannot fail");
+    }
+    Ok(None)
 }
 
 fn holds(draft: &mut Draft<'_>, Comparison { key, expected }: &Comparison<'_>) -> bool {

@@ -21,7 +21,7 @@
 mod loans;
 mod remote;
 mod transfers;
-mod uploads;
+pub(super) mod uploads;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +70,10 @@ impl LargeValues {
             peers: peers.clone(),
             storage: storage.clone(),
             transfers: Transfers::new(view, storage, &loans),
-            uploads: Uploads::new(storage),
+            uploads: {
+ let storage = storage.clone();
+ Uploads::new(storage.limits.value, move |key, entry| storage.check_replicated_write(key, entry))
+ },
             loans,
         })
     }

@@ -10,7 +10,6 @@ use crate::protocol::collections::verify;
 use crate::protocol::large::{Assembly, Attachment, Content, ContentId, Damaged, Link};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::versions::{Entry, Value};
-use crate::store::storage::Storage;
 use crate::sys::{Instant, Mutex};
 
 /// The most uploads at once. Their memory counts towards no limit until they are written.
@@ -28,7 +27,9 @@ type Name = (KeyBytes, ContentId);
 
 /// Shared between threads.
 pub(crate) struct Uploads {
-    storage: Arc<Storage>,
+    /// Fails if the store has no room for an entry, which holds only a link.
+    check_room: Box<dyn Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync>,
+    max_item: usize,
     /// The uploads with the time of their last call. The lock is held only briefly, and an upload is None while a call
     /// works on it.
     all: Mutex<BTreeMap<Name, (Option<Upload>, Instant)>>,
@@ -36,9 +37,10 @@ pub(crate) struct Uploads {
 }
 
 impl Uploads {
-    pub(super) fn new(storage: &Arc<Storage>) -> Uploads {
+    pub fn new(max_item: usize, check_room: impl Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync + 'static) -> Uploads {
         Uploads {
-            storage: storage.clone(),
+            check_room: Box::new(check_room),
+            max_item,
             all: Mutex::default(),
             is_used: AtomicBool::new(false),
         }
@@ -92,8 +94,7 @@ impl Uploads {
         if link.memory() / 4 > link.size {
             return Err(RefusalKind::Invalid.because("the link describes no collection"));
         }
-        self.storage
-            .check_replicated_write(Key::new(&name.0), &entry)?;
+        (self.check_room)(Key::new(&name.0), &entry)?;
         let mut all = self.all.lock();
         if all.len() >= MAX_UPLOADS && !all.contains_key(name) {
             return Err(RefusalKind::Unavailable
@@ -113,7 +114,7 @@ impl Uploads {
         }
         // The client's id could be that of another content.
         let content = Arc::new(assembly.finish()?.with_new_id());
-        verify(&content, self.storage.limits.value)?;
+        verify(&content, self.max_item)?;
         Ok(Upload::Whole(content))
     }
 
@@ -139,7 +140,7 @@ impl Uploads {
         }
     }
 
-    pub(super) fn drop_idle(&self) {
+    pub fn drop_idle(&self) {
         if self.is_used.load(Relaxed) {
             self.all
                 .lock()

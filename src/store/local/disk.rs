@@ -36,14 +36,17 @@ use self::snapshot::Header;
 use super::Local;
 use crate::base::error::Error;
 use crate::store::table::Table;
-use crate::sys::{Condvar, Instant, Mutex, mpsc, sync_directory, thread};
+use crate::sys::{Condvar, Instant, Mutex, free_bytes, mpsc, sync_directory, thread};
 
 pub(crate) use self::record::{Checkpoint, Record, Standing, Start};
 
 const LOCK: &str = "lock";
 
-/// A snapshot is due when the journals have this many bytes, and twice as many as the table.
-const MIN_JOURNAL: u64 = 64 << 20;
+/// A snapshot is due when the files have this many bytes, and three times as many as the table.
+const MIN_FILES: u64 = 64 << 20;
+
+/// The disk is full unless it has room for the next snapshot, and for this many more bytes.
+const SPARE_BYTES: u64 = 64 << 20;
 
 /// What a disk tells its log. The methods run on the disk's threads.
 pub(crate) trait DiskEvents: Sync {
@@ -71,6 +74,9 @@ pub(crate) struct Disk {
     /// When the present sync began, and how many microseconds the last one took.
     busy_since: Mutex<Option<Instant>>,
     sync_micros: AtomicU64,
+    /// The size of the snapshot, and the free space of the file system when it was last [measured](Disk::measure).
+    snapshot_bytes: AtomicU64,
+    free_bytes: AtomicU64,
     has_changed: Condvar,
     _lock: File,
 }
@@ -97,6 +103,8 @@ impl Disk {
                 queue: Mutex::new(Some(Vec::new())),
                 busy_since: Mutex::default(),
                 sync_micros: AtomicU64::new(0),
+                snapshot_bytes: snapshot::size(path).into(),
+                free_bytes: free_bytes(path).into(),
                 has_changed: Condvar::new(),
                 _lock: lock,
             };
@@ -126,6 +134,23 @@ impl Disk {
         last.max(self.busy_for())
     }
 
+    /// Looks at the file system again.
+    pub fn measure(&self) {
+        self.free_bytes.store(free_bytes(&self.path), Relaxed);
+    }
+
+    /// Returns the free bytes, and the number below which the disk counts as full.
+    pub fn space(&self, local: &Local) -> (u64, u64) {
+        (self.free_bytes.load(Relaxed), local.table.bytes() as u64 + SPARE_BYTES)
+    }
+
+    /// Returns the reason with which writes of values are refused, if the disk is full.
+    pub fn full(&self, local: &Local) -> Option<String> {
+        let ((free, reserve), node) = (self.space(local), local.node.location());
+        let lacking = reserve.checked_sub(free)?.div_ceil(1 << 20);
+        Some(format!("the disk of {node} is full; it needs {lacking} MiB more. Delete keys or other files"))
+    }
+
     fn add(&self, job: Job) {
         if let Some(queue) = &mut *self.queue.lock() {
             queue.push(job);
@@ -150,6 +175,7 @@ impl Disk {
             for header in to_write {
                 events.wait_for_table();
                 events.on_checkpointed(replace_journals(&self.path, local, header).map_err(failed));
+                self.snapshot_bytes.store(snapshot::size(&self.path), Relaxed);
                 open.fetch_sub(1, Relaxed);
             }
         };
@@ -186,7 +212,7 @@ impl Disk {
                 }
             }
             bytes += self.store(&mut journal, &mut records, events)?;
-            if open.load(Relaxed) == 0 && bytes > MIN_JOURNAL.max(2 * local.table.bytes() as u64) {
+            if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes) {
                 events.on_checkpoint_due();
             }
         }
@@ -205,6 +231,14 @@ impl Disk {
         *self.busy_since.lock() = None;
         events.on_stored(records.drain(..).count());
         Ok(bytes)
+    }
+
+    fn is_snapshot_due(&self, local: &Local, journal_bytes: u64) -> bool {
+        let (files, table) = (journal_bytes + self.snapshot_bytes.load(Relaxed), local.table.bytes() as u64);
+        // On a disk that is nearly full, a snapshot is worth a smaller gain, as long as it fits.
+        let (free, reserve) = self.space(local);
+        let is_pressed = (table..2 * reserve).contains(&free) && files > table + table / 4 + MIN_FILES / 16;
+        is_pressed || files > MIN_FILES.max(3 * table)
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {

@@ -61,6 +61,11 @@ impl Epoch {
         self.members.iter().map(|it| &it.location)
     }
 
+    /// Returns the holder of a point that all members agree on.
+    pub fn first_holder(&self, point: u32) -> Option<Seat> {
+        self.layout.shares.iter().position(|it| it.held.contains(point))
+    }
+
     /// Divides ranges among their holders, this process first. Closed ranges are left out.
     pub fn divide(&self, ranges: &Ranges) -> Vec<(Seat, Ranges)> {
         let (mut left, mut parts) = (ranges.clone(), Vec::new());

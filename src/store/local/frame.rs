@@ -176,6 +176,11 @@ impl Frame {
         self.effects.len()
     }
 
+    pub fn keys(&self) -> impl Iterator<Item = Key<'_>> {
+        let effects = values::<Effect<'_>>(&self.effects).zip(self.points());
+        effects.map(|(effect, point)| Key { point, bytes: effect.key })
+    }
+
     /// Yields the points of the keys that the effects name.
     pub fn points(&self) -> impl Iterator<Item = u32> {
         let points = self.points.as_chunks().0.iter();

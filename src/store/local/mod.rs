@@ -9,6 +9,7 @@
 //! | `disk` | Keeps the frames and a snapshot in a directory. |
 //! | `read` | Reads keys at one instant. |
 //! | `copying` | Stores and drops the ranges that move. |
+//! | `room` | Says how much more fits. |
 //! | `epoch` | Says who holds which keys. |
 //! | `frame` | Encodes effects, and applies them to a table. |
 
@@ -17,6 +18,7 @@ mod disk;
 mod epoch;
 mod frame;
 mod read;
+mod room;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -27,14 +29,18 @@ use arc_swap::ArcSwapOption;
 use self::copying::Kept;
 use super::consensus::Agreement;
 use super::consensus::configuration::ConfigurationId;
+use super::storage::hints::Hints;
+use super::storage::memory::MemoryBudget;
+use super::storage::snapshots::Snapshots;
 use super::table::{Count, Table};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::StoreLimits;
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::ranges::Ranges;
 use crate::protocol::types::call_deadline;
+use crate::protocol::versions::Entry;
 use crate::sys::{Block, Condvar, Instant, Mutex, Recycled, mpsc};
 
 pub(crate) use self::disk::{Checkpoint, Disk, DiskEvents, Record, Standing, Start};
@@ -42,9 +48,13 @@ pub(crate) use self::epoch::Epoch;
 pub(crate) use self::frame::{Databases, Frame};
 pub(crate) use super::consensus::layout::Index;
 pub(crate) use self::read::{Obstacle, Read};
+pub(crate) use self::room::Room;
 
 /// The number of marks. With a thousand keys in the tail, three in a hundred other keys share one of their marks.
 const MARKS: usize = 1 << 15;
+
+/// The changes of a prefix are kept for this long after its last watcher. A later one has to list the prefix again.
+const WATCH_TIME: std::time::Duration = std::time::Duration::from_secs(30);
 
 static NO_RANGES: Ranges = Ranges::NONE;
 
@@ -62,7 +72,12 @@ pub(crate) struct Local {
     pub limits: StoreLimits,
     /// The number of expired values that this node has deleted as the leader.
     pub expired: AtomicU64,
-    node: Node,
+    /// The number of values that have been evicted at this node's request.
+    pub evicted: AtomicU64,
+    pub memory: MemoryBudget,
+    pub hints: Hints,
+    pub snapshots: Snapshots,
+    pub node: Node,
     /// A placement in which this node holds all keys, by which the table counts them.
     alone: (Arc<Placement>, ProcessId),
     agreement: Arc<Agreement>,
@@ -94,13 +109,17 @@ impl Local {
         let own = ProcessId::new(node.location().clone(), 0);
         Arc::new(Local {
             table,
+            memory: MemoryBudget::new(limits.clone()),
             limits,
+            evicted: AtomicU64::new(0),
+            hints: Hints::default(),
+            snapshots: Snapshots::default(),
             expired: AtomicU64::new(0),
             node,
             alone: (Arc::new(Placement::new([own.clone()])), own),
             agreement,
             epoch: ArcSwapOption::empty(),
-            refusal: ArcSwapOption::from_pointee(RefusalKind::Unavailable.because("this node is starting")),
+            refusal: ArcSwapOption::empty(),
             writing: Mutex::default(),
             marks: (0..MARKS).map(|_| AtomicU64::new(0)).collect(),
             flushed: AtomicU64::new(0),
@@ -116,6 +135,15 @@ impl Local {
     /// Returns the date on this node's clock, in milliseconds since 1970.
     pub fn date(&self) -> i64 {
         self.node.date_of(self.node.time())
+    }
+
+    /// Returns an entry whose expiry is a date. Tables and frames have the cluster time, which no wall clock can move.
+    pub fn dated(&self, Entry { version, value }: Entry) -> Entry {
+        let value = value.map(|value| {
+            let date = value.expires_at().map(|time| self.node.date_of(time));
+            value.until(date)
+        });
+        Entry { version, value }
     }
 
     /// Returns the cluster time.
@@ -162,6 +190,7 @@ impl Local {
     pub fn begin(&self, epoch: Arc<Epoch>, emptied: &Ranges) {
         let mut kept = self.writing.lock();
         *kept = None;
+        self.snapshots.end_all();
         self.table.remove_ranges(emptied);
         self.skip_to(epoch.layout.cut);
         self.epoch.store(Some(epoch));
@@ -171,6 +200,7 @@ impl Local {
             (waiting.on_applied)(Ok(()));
         }
         self.has_begun.notify_all();
+        self.hints.interrupt_all();
     }
 
     /// Takes up the epoch that an earlier process has begun.
@@ -209,6 +239,11 @@ impl Local {
         let (mut kept, epoch) = (self.writing.lock(), self.epoch.load());
         copying::keep(&mut kept, frame);
         assert_eq!(frame.index, self.applied() + 1, "frames apply in order");
+        if self.snapshots.is_active()
+            && let Some(epoch) = epoch.as_deref()
+        {
+            self.keep_for_snapshots(epoch, frame);
+        }
         self.applying.store(frame.index, Release);
         let outcome = frame.apply(&self.table, epoch.as_ref().map_or(&NO_RANGES, |it| &it.held));
         assert!(!outcome.lacks_base, "a patch applies to the stored value");
@@ -218,6 +253,25 @@ impl Local {
         for waiting in self.take_waiting(|it| it.index <= frame.index) {
             (waiting.on_applied)(Ok(()));
         }
+        if frame.flushed != Databases::NONE {
+            self.hints.interrupt_all();
+        } else if self.hints.has_watchers() {
+            frame.keys().for_each(|key| self.hints.on_committed(key.bytes));
+        }
+    }
+
+    fn keep_for_snapshots(&self, epoch: &Epoch, frame: &Frame) {
+        if frame.flushed != Databases::NONE {
+            return self.snapshots.end_all();
+        }
+        for key in frame.keys().filter(|key| epoch.placement.is_primary(&epoch.me, *key)) {
+            self.snapshots.on_write(key, self.table.read(key).as_ref());
+        }
+    }
+
+    /// Returns a frame after which no frame has touched a held key.
+    pub fn touched_at(&self, key: Key<'_>) -> Index {
+        self.mark(key.point).load(Acquire)
     }
 
     /// Returns the last frame that the table has.
@@ -263,6 +317,8 @@ impl Local {
             (waiting.on_applied)(Err(not_committed()));
         }
         self.table.tick();
+        self.snapshots.tidy();
+        self.hints.drop_idle_logs(WATCH_TIME);
         if self.needs_tidying.swap(false, Relaxed) {
             self.table.tidy_all();
         }

@@ -82,7 +82,7 @@ impl Read<'_> {
                 return Err(Obstacle::NeedsLeader);
             }
         }
-        if expiry.is_some_and(|date| date <= local.date()) {
+        if expiry.is_some_and(|time| time <= local.clock()) {
             return Err(Obstacle::NeedsLeader);
         }
         Ok(result)

@@ -252,6 +252,13 @@ impl<C> Core<C> {
         self.member.origin.len()
     }
 
+    /// Lets only the requests that free memory run, or all of them again.
+    pub fn set_making_room(&mut self, is_making_room: bool) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.is_making_room = is_making_room;
+        }
+    }
+
     /// Returns true if this node leads, has requests to run, and may make a frame.
     pub fn has_work(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.has_work(&self.member))

@@ -6,7 +6,8 @@ use foldhash::fast::RandomState;
 
 use super::core::Received;
 use super::foreign::Foreign;
-use super::message::Mail;
+use super::message::{Mail, Note};
+use super::room::{Allowance, Growth, Rooms};
 use crate::base::refusal::StoreError;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::placement::{Key, KeyBytes};
@@ -34,13 +35,14 @@ impl Changes {
 
 pub(crate) struct Draft<'a> {
     pub local: &'a Local,
-    /// The date at which all requests of the frame take effect, in milliseconds since 1970.
+    /// The cluster time at which all requests of the frame take effect.
     pub time: i64,
-    /// The cluster time at which the frame was begun.
-    pub clock: i64,
     /// The changes of the earlier frames that the table may still lack, oldest first.
     tail: &'a VecDeque<Changes>,
     foreign: &'a Foreign,
+    rooms: &'a Rooms,
+    /// The members that have asked for the names of all changed keys.
+    pub(super) watching: Vec<Seat>,
     /// The last frame that the table had when the tail was trimmed.
     applied: Index,
     changes: Changes,
@@ -51,17 +53,18 @@ pub(crate) struct Draft<'a> {
 impl<'a> Draft<'a> {
     /// Begins the frame after the one with this index and version.
     pub(super) fn new(
-        (local, foreign): (&'a Local, &'a Foreign),
+        (local, foreign, rooms): (&'a Local, &'a Foreign, &'a Rooms),
         tail: &'a VecDeque<Changes>,
         (last, version): (Index, i64),
     ) -> Draft<'a> {
-        let version = version.max(first_version_at(local.date()));
+        let version = version.max(first_version_at(local.clock()));
         Draft {
             local,
             time: written_at(version),
-            clock: local.clock(),
             tail,
             foreign,
+            rooms,
+            watching: Vec::new(),
             applied: tail.front().map_or(last, |oldest| oldest.index - 1),
             changes: Changes {
                 index: last + 1,
@@ -132,6 +135,36 @@ impl<'a> Draft<'a> {
             }
         }
         None
+    }
+
+    /// Returns true if a member has a memory limit or a full disk. Writes must be [admitted](Draft::admit) then.
+    pub fn is_limited(&self) -> bool {
+        self.rooms.are_limited()
+    }
+
+    /// Returns true if even a single command on one key may be refused.
+    pub fn is_tight(&self) -> bool {
+        self.rooms.are_tight()
+    }
+
+    /// Fails if the changes of one request do not fit. Otherwise they count from now on.
+    pub fn admit(&self, changes: &[Growth], allowance: Allowance) -> Result<(), StoreError> {
+        self.rooms.admit(changes, allowance)
+    }
+
+    /// Counts a flush that is about to be made.
+    pub fn admit_flush(&self) {
+        self.rooms.on_flush();
+    }
+
+    /// Has the names of all changed keys sent to the origin of a request for a while.
+    pub fn send_names(&mut self, to: &Received) {
+        self.watching.push(to.origin);
+    }
+
+    /// Begins a snapshot at all members, after this frame.
+    pub fn begin_snapshot(&mut self, id: i64) {
+        self.mail.iter_mut().for_each(|mail| mail.notes.push(Note::Snapshot(id)));
     }
 
     /// Makes room for this many more changed keys.

@@ -27,7 +27,7 @@ use super::core::{Committed, Core, Fate, Output, Patience, REQUEST_TICKS};
 use super::executor::{Executor, Port, RunKeys};
 use super::foreign::Foreign;
 use super::link::Link;
-use super::message::{Body, Language, Message};
+use super::message::{Body, Language, Message, Note};
 use crate::base::budget::Waker;
 use crate::base::error::Error;
 use crate::base::location::Location;
@@ -40,7 +40,8 @@ use crate::store::consensus::Agreement;
 use crate::store::consensus::barrier::SealedCopy;
 use crate::store::consensus::layout::{Claim, Offer, Seat};
 use crate::store::holders::Holders;
-use crate::store::local::{Checkpoint, Disk, DiskEvents, Epoch, Frame, Index, Local, Record};
+use crate::store::local::{Checkpoint, Disk, DiskEvents, Epoch, Frame, Index, Local, Record, Room};
+use crate::store::storage::snapshots::Snapshots;
 use crate::sys::{Condvar, Mutex, mpsc, thread};
 
 pub(crate) use self::epochs::Chore;
@@ -90,6 +91,15 @@ struct State {
     deliveries: VecDeque<Delivery>,
     /// The copy that the barrier wants from this node.
     copy: Option<SealedCopy>,
+    /// At the leader, the latest report of each member.
+    rooms: Vec<Room>,
+}
+
+impl State {
+    fn set_room(&mut self, seat: Seat, room: Room) {
+        self.rooms[seat] = room;
+        self.core.set_making_room(self.rooms.iter().any(Room::is_being_made));
+    }
 }
 
 pub(crate) struct Log {
@@ -139,6 +149,7 @@ impl Log {
                 links: BTreeMap::new(),
                 deliveries: VecDeque::new(),
                 copy: None,
+                rooms: Vec::new(),
             }),
             has_work: Condvar::new(),
             has_chore: Condvar::new(),
@@ -149,8 +160,11 @@ impl Log {
         Arc::new(log)
     }
 
-    /// Connects the node's Redis port. Call this before [`start`](Log::start).
-    pub fn attach(&self, port: Weak<dyn Port>) {
+    /// Connects the node's Redis port. Call this before the node joins.
+    pub fn attach(&self, port: Weak<dyn Port>, sentinel: Option<String>) {
+        let (_state, mut claim) = (self.state.lock(), Claim::clone(&self.claim()));
+        (claim.offer.has_redis, claim.offer.sentinel) = (true, sentinel);
+        self.claim.store(Arc::new(claim));
         self.port.get_or_init(|| port);
     }
 
@@ -196,6 +210,30 @@ impl Log {
         let state = self.state.lock();
         let location = |seat| Some(state.epoch.as_ref()?.location(seat).clone());
         state.core.laggards().into_iter().filter_map(location).collect()
+    }
+
+    /// Tells the leader how much room this node has, unless it knows that.
+    pub fn report_room(&self) {
+        let link = self.step(|state| self.update_room(state));
+        link.inspect(|link| link.flush());
+    }
+
+    /// Returns the link that must be flushed for that.
+    fn update_room(&self, state: &mut State) -> Option<Arc<Link>> {
+        let epoch = state.epoch.as_ref()?;
+        let (seat, leader) = (epoch.seat?, epoch.layout.leader);
+        let mut room = self.local.room(self.disk.as_ref().and_then(|it| it.full(&self.local)));
+        if room.limit.is_none() {
+            (room.used, room.applied) = (0, Index::MAX);
+        }
+        if room == state.rooms[seat] {
+            return None;
+        }
+        let link = state.links.get(&leader).cloned();
+        if seat == leader || link.is_some() {
+            state.set_room(seat, room.clone());
+        }
+        link.inspect(|link| link.push(Message::Room(room)))
     }
 
     /// Stops serving, and ends the threads.
@@ -281,6 +319,11 @@ impl Log {
             });
             self.local.tick();
             self.holders.answers.tick();
+            if let Some(disk) = &self.disk {
+                disk.measure();
+                self.node.set_disk_full(disk.full(&self.local).is_some());
+            }
+            self.report_room();
             for laggard in &self.laggards() {
                 self.node.request_review(laggard);
                 if tick % HEARTBEAT_TICKS == 0 {
@@ -319,6 +362,8 @@ impl Log {
             }
             let epoch = state.epoch.clone().expect("a leader has an epoch");
             let batch = state.core.take_requests();
+            self.update_room(&mut state);
+            let rooms = state.rooms.clone();
             drop(state);
             let port = self.port();
             executor.take_if(|it| it.foreign.epoch.id != epoch.id);
@@ -327,6 +372,7 @@ impl Log {
                 let foreign = Foreign::new(self.holders.clone(), epoch.clone());
                 Executor::new(&self.local, foreign, self.run_keys)
             });
+            executor.rooms.set_reports(rooms);
             let propose = |slices| self.step_in(&epoch, |state| state.core.propose(slices)) == Some(true);
             if executor.run(batch, port.as_deref(), &propose).is_err() {
                 self.step_in(&epoch, |state| state.core.seal());
@@ -348,6 +394,9 @@ impl Log {
         while let Some(output) = state.core.next_output() {
             match output {
                 Output::Send(peer, message) => {
+                    if matches!(message, Message::Stored(_) | Message::Hello(_)) {
+                        self.update_room(&mut state);
+                    }
                     if let Some(link) = state.links.get(&peer) {
                         link.push(message);
                         links.push(link.clone());
@@ -427,7 +476,15 @@ impl Log {
 
     /// Applies a slice. Its messages and replies come last, because their receivers may read the keys at once.
     fn apply(&self, Committed { slice, callers }: Committed<OnReply>) {
-        self.local.apply(&slice.frame);
+        let local = &self.local;
+        local.apply(&slice.frame);
+        for note in &slice.mail.notes {
+            match note {
+                Note::Changed(key) => local.hints.on_committed(key),
+                Note::Snapshot(id) => local.snapshots.begin(*id, Snapshots::room(local.limits.memory, local.table.bytes())),
+                Note::Refused(bytes) => local.memory.on_refused(*bytes),
+            }
+        }
         if !slice.mail.messages.is_empty()
             && let Some(port) = self.port()
         {

@@ -3,17 +3,23 @@
 //! It never waits for a frame to fill. The busier the cluster is, the more requests arrive while the last frames are
 //! in flight, and the more of them share the next one.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::core::Received;
 use super::draft::{Changes, Draft};
 use super::foreign::Foreign;
-use super::message::{Body, Language, Mail};
-use crate::protocol::ranges::Ranges;
+use super::message::{Body, Language, Mail, Note};
+use super::room::Rooms;
 use crate::protocol::types::call_deadline;
+use crate::store::consensus::layout::Seat;
 use crate::store::local::{Frame, Index, Local};
+use crate::sys::Instant;
+
+/// How long a member gets the names of all changed keys after it has asked for them.
+pub(crate) const NAMES_TIME: Duration = Duration::from_mins(1);
 
 /// Runs requests in the language of the native clients, and replies to each.
 pub(crate) type RunKeys = fn(&mut Draft<'_>, &[Received]);
@@ -48,8 +54,9 @@ pub(super) struct Executor<'a> {
     pub foreign: Foreign,
     local: &'a Local,
     run_keys: RunKeys,
-    /// The ranges of each member's slice.
-    followed: Vec<Ranges>,
+    pub rooms: Rooms,
+    /// When each member that wants names has last asked for them.
+    watching: BTreeMap<Seat, Instant>,
     /// The index and the version of the last frame.
     end: (Index, i64),
     tail: VecDeque<Changes>,
@@ -61,7 +68,8 @@ impl<'a> Executor<'a> {
         Executor {
             local,
             run_keys,
-            followed: layout.shares.iter().map(|it| it.followed()).collect(),
+            rooms: Rooms::new(layout.shares.iter().map(|it| it.followed()).collect()),
+            watching: BTreeMap::new(),
             end: (layout.cut, layout.version),
             tail: VecDeque::new(),
             foreign,
@@ -73,7 +81,7 @@ impl<'a> Executor<'a> {
     /// Each language gets a frame of its own, because the Redis port keeps its keys open until its frame ends. That
     /// reorders only requests of different clients.
     pub fn run(&mut self, mut batch: Vec<Received>, port: Option<&dyn Port>, propose: Propose<'_>) -> Result<(), Dropped> {
-        let is_native = |it: &mut Received| it.request.language == Language::Keys;
+        let is_native = |it: &mut Received| matches!(it.request.language, Language::Keys | Language::Upkeep);
         let native = Vec::from_iter(batch.extract_if(.., is_native));
         let (run_keys, mut has_waiters) = (self.run_keys, false);
         if !native.is_empty() {
@@ -101,17 +109,31 @@ impl<'a> Executor<'a> {
         self.foreign.trim();
         let applied = self.local.applied();
         self.tail.retain(|changes| changes.index > applied);
-        let mut draft = Draft::new((self.local, &self.foreign), &self.tail, self.end);
+        self.rooms.begin_frame(self.end.0 + 1);
+        let mut draft = Draft::new((self.local, &self.foreign, &self.rooms), &self.tail, self.end);
         let result = run(&mut draft);
-        let (frame, mail, changes) = draft.finish();
+        self.watching.extend(draft.watching.iter().map(|seat| (*seat, Instant::now())));
+        let (frame, mut mail, changes) = draft.finish();
+        self.add_notes(&frame, &mut mail);
         self.end = (frame.index, frame.version);
         self.tail.push_back(changes);
         let frame = Arc::new(frame);
-        let slices = self.followed.iter().map(|ranges| frame.select(ranges));
+        let slices = self.rooms.followed.iter().map(|ranges| frame.select(ranges));
         if self.foreign.has_failed() || !propose(slices.zip(mail).collect()) {
             return Err(Dropped);
         }
         Ok(result)
+    }
+
+    fn add_notes(&mut self, frame: &Frame, mail: &mut [Mail]) {
+        self.watching.retain(|_, asked| asked.elapsed() < NAMES_TIME);
+        for seat in self.watching.keys() {
+            let others = frame.keys().filter(|key| !self.rooms.followed[*seat].contains(key.point));
+            mail[*seat].notes.extend(others.map(|key| Note::Changed(key.bytes.to_vec().into())));
+        }
+        if let Some((seat, bytes)) = self.rooms.refused.take() {
+            mail[seat].notes.push(Note::Refused(bytes));
+        }
     }
 }
 

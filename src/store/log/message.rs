@@ -7,7 +7,7 @@ use serde_bytes::ByteBuf;
 
 use crate::store::consensus::configuration::ConfigurationId;
 use crate::store::consensus::layout::{Identity, Index, Seat};
-use crate::store::local::Frame;
+use crate::store::local::{Frame, Room};
 
 /// Numbers the requests of one origin, from 1 on.
 pub(crate) type Sequence = u64;
@@ -19,6 +19,8 @@ pub(crate) type Body = Arc<ByteBuf>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Language {
     Keys,
+    /// A request like those of `Keys` that frees memory. It runs even while the others wait for that.
+    Upkeep,
     Redis,
     /// What a Redis port wants a new leader to know. It has no reply.
     Greeting,
@@ -42,6 +44,18 @@ pub(crate) struct Mail {
     /// For the member's Redis port. They are delivered before the replies.
     pub messages: Vec<ByteBuf>,
     pub replies: Vec<(Sequence, Reply)>,
+    pub notes: Vec<Note>,
+}
+
+/// What a frame tells a member's store, after its effects.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum Note {
+    /// The frame changes this key, which is not in the slice.
+    Changed(ByteBuf),
+    /// The snapshot with this id begins.
+    Snapshot(i64),
+    /// A write has been refused that needed this much of the member's memory.
+    Refused(usize),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -69,6 +83,7 @@ pub(crate) enum Message {
     Stored(Index),
     /// All members have stored the frames up to this one.
     Committed(Index),
+    Room(Room),
     /// Shows that the link works.
     Heartbeat,
 }

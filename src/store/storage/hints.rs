@@ -78,6 +78,11 @@ impl Hints {
         }
     }
 
+    /// Returns true if any key or prefix is being watched.
+    pub fn has_watchers(&self) -> bool {
+        self.watched_keys.load(Relaxed) + self.watched_prefixes.load(Relaxed) > 0
+    }
+
     /// Reports that any key may have changed.
     pub fn interrupt_all(&self) {
         let signals: Vec<_> = self.signals.lock().values().cloned().collect();

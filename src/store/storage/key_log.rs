@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::sys::{Condvar, Instant, Mutex, random_bits, wait_while};
 
 /// The maximum size of one log, in bytes. The oldest keys are dropped first.
@@ -21,6 +22,28 @@ pub(crate) struct Place {
     pub log: i64,
     /// The number of items that the log had received.
     pub position: i64,
+}
+
+impl Place {
+    pub fn encode(self) -> Vec<u8> {
+        [self.log.to_be_bytes(), self.position.to_be_bytes()].concat()
+    }
+
+    /// Decodes a client's cursor.
+    pub fn decode(cursor: &[u8]) -> Result<Place, StoreError> {
+        if cursor.is_empty() {
+            return Ok(Place::default());
+        }
+        let Ok(bytes) = <[u8; 16]>::try_from(cursor) else {
+            let reason = "the cursor must be empty, or come from an earlier reply to this method";
+            return Err(RefusalKind::Invalid.because(reason));
+        };
+        let both = i128::from_be_bytes(bytes);
+        Ok(Place {
+            log: (both >> 64) as i64,
+            position: both as i64,
+        })
+    }
 }
 
 /// What a log has received after some place.

@@ -177,10 +177,7 @@ impl MemoryBudget {
         let after = new.values + self.beyond_allowance(tombstones);
         let growth = after.saturating_sub(before);
         if let Err(refusal) = self.check(growth, *usage) {
-            // A write that is huge compared with the limit must not make a mostly empty node report that it is
-            // full.
-            self.refused
-                .store(growth.min(self.present_limit() / 2), Relaxed);
+            self.on_refused(growth);
             return Err(refusal);
         }
         if growth > 0 {
@@ -190,6 +187,12 @@ impl MemoryBudget {
         usage.values += new.values.saturating_sub(old.values);
         usage.tombstones = usage.tombstones.max(tombstones);
         Ok(())
+    }
+
+    /// Records that a write has been refused which needed this many bytes.
+    pub fn on_refused(&self, growth: usize) {
+        // A write that is huge compared with the limit must not make a mostly empty node report that it is full.
+        self.refused.store(growth.min(self.present_limit() / 2), Relaxed);
     }
 
     /// Admits a delivery that [`admit`](MemoryBudget::admit) has refused, and adds its growth to `usage`. Returns false

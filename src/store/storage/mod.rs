@@ -13,7 +13,7 @@ pub(super) mod memory;
 pub(super) mod notices;
 pub mod pending_writes;
 pub(super) mod recovered;
-mod snapshots;
+pub(crate) mod snapshots;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, LazyLock, OnceLock};

@@ -31,6 +31,9 @@ const REST_FACTOR: u32 = 3;
 /// How long a snapshot is kept while nobody reads it.
 const MAX_IDLE: Duration = Duration::from_mins(5);
 
+/// The bytes that a snapshot may keep in addition to the size of the table, because it must also remember new keys.
+const SPARE_ROOM: usize = 256 << 20;
+
 /// The most snapshots at once, and how long an unread one keeps its place when another needs it.
 const MAX_SNAPSHOTS: usize = 4;
 const MAX_IDLE_WHEN_FULL: Duration = Duration::from_secs(10);
@@ -59,6 +62,16 @@ struct Snapshot {
 }
 
 impl Snapshot {
+    fn new(room: usize) -> Snapshot {
+        Snapshot {
+            kept: Some(BTreeMap::new()),
+            keys: BTreeSet::new(),
+            large: Vec::new(),
+            room,
+            read_at: Instant::now(),
+        }
+    }
+
     fn give_up(&mut self) {
         (self.kept, self.keys, self.large) = Default::default();
     }
@@ -72,6 +85,17 @@ struct State {
 }
 
 impl State {
+    /// Drops an idle snapshot if there is no room for another.
+    fn make_room(&mut self) {
+        if self.snapshots.len() >= MAX_SNAPSHOTS
+            && let Some((&idlest, snapshot)) =
+                self.snapshots.iter().min_by_key(|(_, it)| it.read_at)
+            && snapshot.read_at.elapsed() >= MAX_IDLE_WHEN_FULL
+        {
+            self.snapshots.remove(&idlest);
+        }
+    }
+
     fn is_holding(&self) -> bool {
         self.hold
             .as_ref()
@@ -102,16 +126,36 @@ pub(crate) struct Snapshots {
 }
 
 impl Snapshots {
+    /// Returns the bytes that a snapshot may keep, given the memory limit and the size of the table.
+    pub fn room(limit: usize, table_bytes: usize) -> usize {
+        (limit / 4).min(table_bytes + SPARE_ROOM)
+    }
+
+    /// Begins the snapshot `id` without a hold, unless it has begun or there are too many.
+    pub fn begin(&self, id: i64, room: usize) {
+        let mut state = self.state.lock();
+        if !state.snapshots.contains_key(&id) {
+            state.make_room();
+        }
+        if state.snapshots.len() < MAX_SNAPSHOTS {
+            state.snapshots.entry(id).or_insert_with(|| Snapshot::new(room));
+            self.is_active.store(true, SeqCst);
+        }
+    }
+
+    pub fn has(&self, id: i64) -> bool {
+        self.state.lock().snapshots.contains_key(&id)
+    }
+
+    /// Returns false if no write has to be [recorded](Snapshots::on_write).
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(SeqCst)
+    }
+
     /// Begins to hold writes for the snapshot `id`, and returns when the hold expires.
     pub fn hold(&self, id: i64) -> Result<Instant, StoreError> {
         let (mut state, now) = (self.state.lock(), Instant::now());
-        if state.snapshots.len() >= MAX_SNAPSHOTS
-            && let Some((&idlest, snapshot)) =
-                state.snapshots.iter().min_by_key(|(_, it)| it.read_at)
-            && snapshot.read_at.elapsed() >= MAX_IDLE_WHEN_FULL
-        {
-            state.snapshots.remove(&idlest);
-        }
+        state.make_room();
         let is_resting = |hold: &Hold| now < hold.until + (hold.until - hold.began) * REST_FACTOR;
         if state.hold.as_ref().is_some_and(is_resting) || state.snapshots.len() >= MAX_SNAPSHOTS {
             return Err(RefusalKind::Unavailable
@@ -135,14 +179,7 @@ impl Snapshots {
                 .because("the writes have resumed before the snapshot was taken"));
         };
         hold.until = now;
-        let snapshot = Snapshot {
-            kept: Some(BTreeMap::new()),
-            keys: BTreeSet::new(),
-            large: Vec::new(),
-            room,
-            read_at: now,
-        };
-        state.snapshots.insert(id, snapshot);
+        state.snapshots.insert(id, Snapshot::new(room));
         Ok(())
     }
 

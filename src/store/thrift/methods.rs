@@ -4,14 +4,20 @@
 use thrift::{ApplicationError, ApplicationErrorKind};
 
 use crate::base::encoding::{decode, encode};
-use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::rights::TO_READ_ALL;
+use crate::rpc::call_memory::Tariff;
+use crate::store::node_stats::for_caller;
+use crate::store::thrift_port::rights::{check_prefix, check_range, check_read, check_write};
+use crate::store::thrift_port::tariffs;
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::request::{Executed, WriteReply};
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
-use crate::protocol::wire::{from_update, invalid, to_read_result};
-use crate::rpc::takeover;
-use crate::store::keys::{Attempt, Change, Comparison, Expected, Write};
+use crate::protocol::wire::{from_update, invalid, refused, to_read_result};
+use crate::rpc::{caller, takeover};
+use crate::store::keys::{Attempt, Change, Comparison, Expected, Write, Written};
 use crate::store::log_store::LogStore;
 
 /// Defines the methods that a store on the log does not have.
@@ -90,12 +96,33 @@ fn decode_comparison(comparison: &wire::Comparison) -> thrift::Result<Comparison
     Ok(Comparison { key, expected })
 }
 
+fn result_of(written: Written) -> wire::WriteResult {
+    written.map_or_else(WriteReply::Refused, WriteReply::from).into()
+}
+
+/// Checks the right to a write whose result will speak for all its attempts. An earlier attempt may have been allowed,
+/// by another node or before the user lost the right.
+fn check_attempt(write: &Write<'_>) -> Result<(), StoreError> {
+    check_write(write.key).map_err(|denial| match &write.attempt {
+        Some(attempt) if attempt.is_retry => {
+            RefusalKind::OutcomeUnknown.because(format!("{denial}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"))
+        }
+        _ => denial,
+    })
+}
+
 impl LogStore {
     pub(super) fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
-        Ok(self.keys.fetch(&[key])?.swap_remove(0))
+        check_read(key)?;
+        self.memory_for_replies().read_within(|| self.keys.fetch_one(key), tariffs::of_entry)
+    }
+
+    fn memory_for_replies(&self) -> Tariff<'_> {
+        tariffs::ordinary(&self.work_memory.requests)
     }
 
     fn write_one(&self, write: Write<'_>) -> Result<Executed, StoreError> {
+        check_write(write.key)?;
         self.keys.write(vec![write])?.swap_remove(0)
     }
 
@@ -107,9 +134,39 @@ impl LogStore {
         if writes.is_empty() {
             return Ok(Vec::new());
         }
-        let replies = self.keys.write(writes)?.into_iter();
-        let replies = replies.map(|it| it.map_or_else(WriteReply::Refused, WriteReply::from));
-        Ok(replies.map(Into::into).collect())
+        Ok(self.keys.write(writes)?.into_iter().map(result_of).collect())
+    }
+
+    /// Makes a client's writes if it may make all of them.
+    fn write_all(&self, writes: Vec<Write<'_>>) -> thrift::Result<Vec<wire::WriteResult>> {
+        writes.iter().try_for_each(|it| check_write(it.key))?;
+        Ok(self.write_each(writes)?)
+    }
+
+    /// Denies each write by itself, because a client combines the writes of unrelated threads in one call.
+    fn write_allowed(&self, mut writes: Vec<Write<'_>>) -> thrift::Result<wire::PrimaryReply> {
+        let mut denials = Vec::with_capacity(writes.len());
+        writes.retain(|write| denials.push_mut(check_attempt(write).err()).is_none());
+        let mut results = self.write_each(writes)?.into_iter();
+        let result = |denial: Option<StoreError>| denial.map(|it| result_of(Err(it))).or_else(|| results.next());
+        Ok(self.with_clock(denials.into_iter().map_while(result).collect()))
+    }
+
+    fn decode_writes<'a>(&self, writes: &'a [wire::Write]) -> thrift::Result<Vec<Write<'a>>> {
+        let latest = self.keys.latest_deadline();
+        writes.iter().map(|it| decode_write(it, None, latest)).collect()
+    }
+
+    /// Decodes updates, and passes them to `write`.
+    fn with_updates<T>(
+        &self,
+        updates: Vec<wire::Update>,
+        write: fn(&Self, Vec<Write<'_>>) -> thrift::Result<T>,
+    ) -> thrift::Result<T> {
+        let updates: Result<Vec<_>, _> = updates.into_iter().map(from_update).collect();
+        let (updates, latest) = (updates.map_err(invalid)?, self.keys.latest_deadline());
+        let writes = updates.iter().map(|(write, update)| decode_write(write, *update, latest));
+        write(self, writes.collect::<Result<_, _>>()?)
     }
 
     pub(super) fn with_clock(&self, results: Vec<wire::WriteResult>) -> wire::PrimaryReply {
@@ -178,22 +235,14 @@ impl StoreSyncHandler for LogStore {
         &self,
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let latest = self.keys.latest_deadline();
-        let writes = writes.iter().map(|it| decode_write(it, None, latest));
-        Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
+        self.write_all(self.decode_writes(&writes)?)
     }
 
     fn handle_update_many(
         &self,
         updates: Vec<wire::Update>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        let updates = updates.into_iter().map(from_update);
-        let updates: Vec<_> = updates.collect::<Result<_, _>>().map_err(invalid)?;
-        let latest = self.keys.latest_deadline();
-        let writes = updates
-            .iter()
-            .map(|(write, update)| decode_write(write, *update, latest));
-        Ok(self.write_each(writes.collect::<Result<_, _>>()?)?)
+        self.with_updates(updates, Self::write_all)
     }
 
     fn handle_write_as_primary(
@@ -201,7 +250,7 @@ impl StoreSyncHandler for LogStore {
         writes: Vec<wire::Write>,
         _generation: i64,
     ) -> thrift::Result<wire::PrimaryReply> {
-        Ok(self.with_clock(self.handle_write_many(writes)?))
+        self.write_allowed(self.decode_writes(&writes)?)
     }
 
     fn handle_update_as_primary(
@@ -209,11 +258,13 @@ impl StoreSyncHandler for LogStore {
         updates: Vec<wire::Update>,
         _generation: i64,
     ) -> thrift::Result<wire::PrimaryReply> {
-        Ok(self.with_clock(self.handle_update_many(updates)?))
+        self.with_updates(updates, Self::write_allowed)
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
-        let entries = self.keys.fetch(&keys)?;
+        keys.iter().try_for_each(|key| check_read(key))?;
+        let size = |entries: &Vec<Option<Entry>>| entries.iter().map(tariffs::of_entry).sum();
+        let entries = self.memory_for_replies().read_within(|| self.keys.fetch(&keys), size)?;
         Ok(entries.into_iter().map(to_read_result).collect())
     }
 
@@ -235,15 +286,19 @@ impl StoreSyncHandler for LogStore {
     ) -> thrift::Result<wire::TransactionResult> {
         let comparisons = comparisons.iter().map(decode_comparison);
         let mut comparisons: Vec<Comparison<'_>> = comparisons.collect::<Result<_, _>>()?;
-        let latest = self.keys.latest_deadline();
-        let writes = writes.iter().map(|it| decode_write(it, None, latest));
-        let mut writes: Vec<Write<'_>> = writes.collect::<Result<_, _>>()?;
+        comparisons.iter().try_for_each(|it| check_read(it.key))?;
+        let (mut writes, latest) = (self.decode_writes(&writes)?, self.keys.latest_deadline());
         for write in &mut writes {
+            check_write(write.key)?;
             write.attempt = None;
             if let Some(version) = write.if_version.take() {
                 let (key, expected) = (write.key, Expected::Version(version));
                 comparisons.push(Comparison { key, expected });
             }
+        }
+        // This node may have been paused for longer than the receipt of a later attempt is kept.
+        if caller::may_have_left() && attempt(&id, false, latest).is_some() {
+            return Err(refused("the caller has closed its connection"));
         }
         let keys = Vec::from_iter(comparisons.iter().map(|it| it.key));
         let differing = self.keys.transact(comparisons, writes, attempt(&id, false, latest))?;
@@ -256,10 +311,11 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
-        Ok(self.stats(count_primary))
+        for_caller(count_primary, || self.stats(count_primary))
     }
 
     fn handle_held_copy(&self, key: Vec<u8>) -> thrift::Result<wire::HeldCopy> {
+        check_read(&key).map_err(String::from)?;
         Ok(self.held_copy(&key))
     }
 
@@ -284,20 +340,92 @@ impl StoreSyncHandler for LogStore {
         Ok(encode(&self.log.holders.answers.answer(question, || self.log.end())?))
     }
 
+    fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<wire::KeyPage> {
+        check_prefix(&prefix)?;
+        let list = || self.lister.list_keys(&prefix, &cursor, limit);
+        Ok(self.memory_for_replies().read_within(list, |page| tariffs::of_page(&page.keys))?)
+    }
+
+    fn handle_list_pairs(&self, range: wire::KeyRange, has_all_databases: bool) -> thrift::Result<wire::PairPage> {
+        check_range(&range, has_all_databases)?;
+        let size = |page: &wire::KeyPage| tariffs::of_page(&page.keys) + tariffs::of_values(&page.keys);
+        Ok(self.lister.list_pairs(range, has_all_databases, |read| self.memory_for_replies().read_within(read, size))?)
+    }
+
+    fn handle_wait_for_change(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<wire::ReadResult> {
+        check_read(&key)?;
+        let wait = || self.watches.wait_for_change(&key, version, timeout);
+        Ok(to_read_result(self.memory_for_replies().read_within(wait, tariffs::of_entry)?))
+    }
+
+    fn handle_wait_for_prefix(&self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<wire::ChangedKeys> {
+        check_prefix(&prefix)?;
+        Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
+    }
+
+    fn handle_wait_for_lock(&self, key: Vec<u8>, waited: i64, timeout: i32, is_forwarded: bool) -> thrift::Result<bool> {
+        check_write(&key)?;
+        Ok(self.watches.wait_for_lock(&key, waited, timeout, is_forwarded)?)
+    }
+
+    fn handle_scan(
+        &self,
+        placement_id: i64,
+        cursor: wire::Cursor,
+        range: wire::KeyRange,
+        with_values: bool,
+    ) -> thrift::Result<wire::ScannedKeys> {
+        check_range(&range, true)?;
+        let cursor = cursor.try_into().map_err(invalid)?;
+        let scan = || match range.is_local {
+            Some(true) => Ok(self.keys.scan_local(&cursor, &range, with_values, MAX_VALUE)?),
+            _ => self.keys.scan(placement_id as u64, &cursor, &range, with_values),
+        };
+        self.memory_for_replies().read_within(scan, |page| tariffs::of_values(&page.keys))
+    }
+
+    fn handle_scan_sorted(
+        &self,
+        placement_id: i64,
+        range: wire::KeyRange,
+        limit: i32,
+        with_values: bool,
+    ) -> thrift::Result<wire::SortedKeys> {
+        check_range(&range, false)?;
+        let scan = || self.keys.scan_sorted(placement_id as u64, &range, limit, with_values);
+        self.memory_for_replies().read_within(scan, |page| tariffs::of_values(&page.keys))
+    }
+
+    fn handle_take_snapshot(&self, placement_id: i64, id: i64, step: wire::SnapshotStep) -> thrift::Result<()> {
+        caller::check("a snapshot", TO_READ_ALL)?;
+        self.keys.take_snapshot(placement_id as u64, id, step)
+    }
+
+    fn handle_fetch_link(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
+        check_read(&key)?;
+        let size = |entry: &Option<Entry>| tariffs::of_entry(entry).min(2 * entry.as_ref().map_or(0, Entry::value_len));
+        Ok(to_read_result(self.memory_for_replies().read_within(|| self.keys.fetch_link(&key), size)?))
+    }
+
+    fn handle_read_piece(&self, key: Vec<u8>, id: Vec<u8>, first: i32, _max_bytes: i32) -> thrift::Result<Vec<u8>> {
+        Ok(self.read_piece(&key, &id, first)?)
+    }
+
+    fn handle_write_piece(&self, key: Vec<u8>, link: Vec<u8>, first: i32, records: Vec<u8>) -> thrift::Result<()> {
+        Ok(self.write_piece(&key, &link, first, &records)?)
+    }
+
+    fn handle_write_link(&self, write: wire::Write) -> thrift::Result<wire::WriteResult> {
+        let write = decode_write(&write, None, self.keys.latest_deadline())?;
+        Ok(result_of(self.write_link(write)?))
+    }
+
+    /// The log keeps nothing for absent directories.
+    fn handle_forget_directories(&self) -> thrift::Result<()> {
+        Ok(())
+    }
+
     unknown! {
-        handle_list_keys(Vec<u8>, Vec<u8>, i32) -> wire::KeyPage;
-        handle_list_pairs(wire::KeyRange, bool) -> wire::PairPage;
-        handle_wait_for_change(Vec<u8>, i64, i32) -> wire::ReadResult;
-        handle_wait_for_prefix(Vec<u8>, Vec<u8>, i32) -> wire::ChangedKeys;
-        handle_wait_for_lock(Vec<u8>, i64, i32, bool) -> bool;
-        handle_scan(i64, wire::Cursor, wire::KeyRange, bool) -> wire::ScannedKeys;
-        handle_take_snapshot(i64, i64, wire::SnapshotStep) -> ();
-        handle_scan_sorted(i64, wire::KeyRange, i32, bool) -> wire::SortedKeys;
-        handle_fetch_link(Vec<u8>) -> wire::ReadResult;
-        handle_read_piece(Vec<u8>, Vec<u8>, i32, i32) -> Vec<u8>;
-        handle_write_piece(Vec<u8>, Vec<u8>, i32, Vec<u8>) -> ();
-        handle_write_link(wire::Write) -> wire::WriteResult;
-        handle_forget_directories() -> ();
         handle_replicate(wire::NodeId, Vec<wire::Copy>, i64, i64) -> wire::ReplicateResult;
         handle_wait_until_finished(i64, i64) -> bool;
         handle_recall_writes(Vec<wire::WriteId>) -> Vec<wire::WriteResult>;

@@ -4,11 +4,14 @@
 //! |---|---|
 //! | this file | Connects the store to the life of its node, and answers the most frequent calls. |
 //! | `methods` | Decodes all other calls, and encodes their replies. |
-//! | `status` | Reports the state of the node. |
+//! | `large_values` | Reads and writes large values in parts. |
+//! | `status`, `metrics` | Report the state of the node over Thrift and HTTP. |
 //! | `codec` | Reads and writes the most frequent calls without the generated code. |
 
 pub(super) mod codec;
+mod large_values;
 mod methods;
+mod metrics;
 mod status;
 
 use std::sync::Arc;
@@ -20,6 +23,17 @@ use self::codec::{
     split_write, write_reply,
 };
 use self::methods::{expiring, on_terms, plain};
+use self::metrics::VisibleStore;
+use super::thrift_port::rights;
+use super::thrift_port::tariffs;
+use crate::auth::{Action, Right};
+use crate::protocol::rights::to_key;
+use crate::rpc::caller;
+use crate::base::budget::Use;
+use crate::rpc::call_memory::{ELEMENT, Tariff, for_handler};
+use crate::rpc::message::grown_size;
+use crate::service::http::Source;
+use log::info;
 use super::keys::Change;
 use super::consensus::Host;
 use super::local::Disk;
@@ -60,6 +74,16 @@ impl BaseHandler for LogStore {
         service_chain(&["retire"])
     }
 
+    fn method_rights(&self) -> &[(Right<'static>, &str)] {
+        &rights::METHODS
+    }
+
+    fn debug(&self) {
+        self.node.debug();
+        let table = &self.local().table;
+        info!("{} in {} bytes", counted(table.keys(), "key"), table.bytes());
+    }
+
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
         Some(Arc::new(self.clone()))
     }
@@ -75,7 +99,7 @@ impl LocatorHandler for LogStore {
         let Ok(stats) = self.node.dialer().call(StoreSyncClient::new, peer, |peer| peer.stats(false)) else {
             return Ok(());
         };
-        let (ours, theirs) = (self.log.claim().offer.replicas, stats.replicas.map(|it| it as usize));
+        let (ours, theirs) = (self.log.claim().offer.replicas, stats.replicas.filter(|it| *it > 0).map(|it| it as usize));
         // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
         if stats.cluster_size > Some(1) && self.log.disk.is_none() {
             Err(Error::Usage(format!(
@@ -93,15 +117,21 @@ impl LocatorHandler for LogStore {
         }
     }
 
+    fn source(&self) -> Arc<dyn Source> {
+        let (store, status) = (self.clone(), Default::default());
+        Arc::new(VisibleStore { store, status })
+    }
+
     fn joined(&self, bootstrapped: bool) {
         self.start(bootstrapped);
     }
 
     fn vitals(&self) -> Vitals {
+        let space = self.log.disk.as_ref().map(|disk| disk.space(self.local()));
         Vitals {
             sync_time: self.log.disk.as_ref().map_or(Duration::ZERO, Disk::sync_time),
             is_transferring: self.received.load(Relaxed) > 0,
-            ..Vitals::default()
+            has_spare_room: space.is_none_or(|(free, reserve)| free / 2 >= reserve),
         }
     }
 
@@ -149,11 +179,18 @@ impl FastPath for LogStore {
     }
 
     fn awaits_rest(&self, call: &[u8]) -> bool {
+        // Without free memory, the generated code waits for it before it reads on.
         is_incomplete(call, primary_call::METHOD, primary_call::read_call)
+            && tariffs::of_primary(&self.work_memory).try_cover(grown_size(call.len()), Use::Buffer)
+    }
+
+    fn tariff(&self, method: &str) -> Option<Tariff<'_>> {
+        tariffs::of_method(&self.work_memory, method)
     }
 }
 
-/// Each of these returns the length of the call, if it has handled it.
+/// Each of these returns the length of the call, if it has handled it. A call that must be denied is left to the
+/// generated code.
 impl LogStore {
     fn try_fetch(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let (sequence, key, rest) = split_fetch(call)?;
@@ -168,6 +205,7 @@ impl LogStore {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
+        may_write(key)?;
         let (write, responder) = (plain(key, Change::Put(value)), defer()?);
         self.keys.start_write(write, move |written| {
             let version = written.as_ref().map(|done| done.outcome.version);
@@ -182,6 +220,7 @@ impl LogStore {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, asked, rest) = split_increment(call)?;
+        may_write(asked.key)?;
         let write = expiring(asked.key, Change::Increment(asked.amount), asked.ttl);
         let responder = defer()?;
         self.keys.start_write(write, move |written| {
@@ -195,6 +234,13 @@ impl LogStore {
     fn try_batch(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let mut reader = Reader::new(call);
         let batch = primary_call::read_call(&mut reader)?;
+        batch.writes.iter().try_for_each(|(key, ..)| may_write(key))?;
+        let length = call.len() - reader.rest.len();
+        let longest = batch.writes.iter().filter_map(|(_, value, _)| value.map(<[u8]>::len)).max();
+        let memory = for_handler(length + batch.writes.len() * ELEMENT, longest.unwrap_or(0));
+        if !tariffs::of_primary(&self.work_memory).try_cover(memory + grown_size(length), Use::Step) {
+            return None;
+        }
         let latest = self.keys.latest_deadline();
         let writes = batch.writes.iter().map(|(key, value, terms)| {
             on_terms(key, value.map_or(Change::Delete, Change::Put), terms, latest)
@@ -211,6 +257,10 @@ impl LogStore {
                 put_refused(&error, reply);
             }
         }
-        Some(call.len() - reader.rest.len())
+        Some(length)
     }
+}
+
+fn may_write(key: &[u8]) -> Option<()> {
+    caller::has(to_key(Action::Write, key)).then_some(())
 }

@@ -14,6 +14,8 @@ use crate::protocol::wire::members;
 use crate::store::local::Epoch;
 use crate::store::log_store::LogStore;
 use crate::store::members::Wait;
+use crate::store::traffic::Traffic;
+use std::sync::Arc;
 
 fn locations<'a>(all: impl IntoIterator<Item = &'a Location>) -> Option<Vec<crate::locator::Location>> {
     Some(all.into_iter().map(Into::into).collect())
@@ -40,9 +42,23 @@ impl LogStore {
             version: Some(entry.as_ref().map_or(0, |entry| entry.version)),
             bytes: value.map(|value| value.size() as i64),
             collection: collection.as_ref().map(display::summary),
-            ttl: expires_at.map(|date| date.saturating_sub(local.date()).max(0)),
+            ttl: expires_at.map(|time| time.saturating_sub(local.clock()).max(0)),
             is_finished: Some(is_finished),
         }
+    }
+
+    /// Counts the keys whose first replica is this node.
+    pub(super) fn primary_keys(&self) -> i64 {
+        let count = |epoch: Arc<Epoch>| self.local().table.census(&epoch.placement, &epoch.me);
+        self.local().epoch().into_iter().flat_map(count).map(|it| it.keys).sum()
+    }
+
+    pub(super) fn full_disk(&self) -> Option<String> {
+        self.log.disk.as_ref()?.full(self.local())
+    }
+
+    pub(super) fn full_memory(&self) -> Option<String> {
+        self.local().memory.full(self.local().table.usage()).map(String::from)
     }
 
     pub(super) fn stats(&self, count_primary: bool) -> wire::NodeStats {
@@ -60,14 +76,10 @@ impl LogStore {
         }
         silent.retain(|member| !faults.contains_key(member));
         let ages = ages.iter().filter(|(member, _)| silent.contains(member));
-        let primary_keys = |epoch: &Epoch| {
-            let counts = local.table.census(&epoch.placement, &epoch.me);
-            counts.iter().map(|count| count.keys).sum()
-        };
         let is_member = epoch.as_ref().is_some_and(|it| it.seat.is_some());
         wire::NodeStats {
             keys: Some(local.table.keys() as i64),
-            primary_keys: count_primary.then(|| epoch.as_deref().map_or(0, primary_keys)),
+            primary_keys: count_primary.then(|| self.primary_keys()),
             bytes: Some(local.table.bytes() as i64),
             replicas: epoch.as_ref().map(|it| it.layout.replicas as i32),
             phase: Some(if self.members.is_settled() { wire::Phase::SETTLED } else { wire::Phase::INSTALLED }),
@@ -79,6 +91,12 @@ impl LogStore {
             is_stopped: Some(is_stopped),
             missing: locations(missing),
             lacks_keys: Some(epoch.as_ref().is_some_and(|it| !it.closed.is_empty())),
+            full_disk: self.full_disk(),
+            full_memory: self.full_memory(),
+            has_reserve: Some(local.memory.has_reserve_for(1, local.table.usage())),
+            is_making_room: Some(local.room(None).is_being_made()),
+            evicted_keys: self.evicted().map(|count| count as i64),
+            history: (count_primary && Traffic::is_sampled(node.endpoint())).then(|| self.traffic.history(&local.memory)),
             stalled_by: locations(&self.log.laggards()),
             waiting: wait.as_ref().filter(|it| **it != Wait::OutOfService).map(Wait::to_string),
             cluster_size: Some(configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32),

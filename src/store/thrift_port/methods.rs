@@ -7,10 +7,9 @@ use log::debug;
 use super::StoreHandler;
 use super::fast_path::fetch_within;
 use super::large_calls;
-use super::monitoring::{for_any_user, node_stats};
-use super::rights::{check_prefix, check_read, check_request, check_write};
+use super::monitoring::node_stats;
+use super::rights::{check_prefix, check_range, check_read, check_request, check_write};
 use super::tariffs;
-use crate::auth::Right;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::collections::{Collection, display};
@@ -31,6 +30,7 @@ use crate::rpc::call_memory::Tariff;
 use crate::rpc::caller;
 use crate::store::client_reads::flat::{read_flat, read_one_flat};
 use crate::store::large_values::Term;
+use crate::store::node_stats::for_caller;
 use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
@@ -311,10 +311,7 @@ impl StoreSyncHandler for StoreHandler {
         range: wire::KeyRange,
         has_all_databases: bool,
     ) -> thrift::Result<wire::PairPage> {
-        match range.prefix.as_deref().unwrap_or_default() {
-            [] if has_all_databases => caller::check("a scan of all databases", TO_READ_ALL)?,
-            prefix => check_prefix(prefix)?,
-        }
+        check_range(&range, has_all_databases)?;
         let size =
             |page: &wire::KeyPage| tariffs::of_page(&page.keys) + tariffs::of_values(&page.keys);
         Ok(self.lister.list_pairs(range, has_all_databases, |read| {
@@ -387,10 +384,7 @@ impl StoreSyncHandler for StoreHandler {
         range: wire::KeyRange,
         with_values: bool,
     ) -> thrift::Result<wire::ScannedKeys> {
-        match range.prefix.as_deref().unwrap_or_default() {
-            [] => caller::check("a scan of all databases", TO_READ_ALL)?,
-            prefix => check_prefix(prefix)?,
-        }
+        check_range(&range, true)?;
         let cursor = cursor.try_into().map_err(invalid)?;
         let scan = || {
             if range.is_local == Some(true) {
@@ -729,15 +723,7 @@ impl StoreSyncHandler for StoreHandler {
     }
 
     fn handle_stats(&self, count_primary: bool) -> thrift::Result<wire::NodeStats> {
-        if count_primary {
-            caller::check("the status", Right::Monitor).map_err(String::from)?;
-        }
-        let stats = node_stats(self, count_primary);
-        Ok(if caller::has(Right::Monitor) {
-            stats
-        } else {
-            for_any_user(stats)
-        })
+        for_caller(count_primary, || node_stats(self, count_primary))
     }
 
     fn handle_forget_directories(&self) -> thrift::Result<()> {

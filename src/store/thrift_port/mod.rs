@@ -5,8 +5,8 @@ mod fast_path;
 mod large_calls;
 mod methods;
 mod monitoring;
-mod rights;
-mod tariffs;
+pub(super) mod rights;
+pub(super) mod tariffs;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -13,28 +13,24 @@ use crate::node::Node;
 use crate::protocol::placement::Key;
 use crate::service::http::Source;
 use crate::service::http::metrics::Metrics;
-use crate::status::key::KeyStatus;
-use crate::status::store::StoreStatus;
 use crate::store::directory_claim::DirectoryClaim;
-use crate::store::node_stats;
+use crate::store::node_stats::{self, StatusPage, key_page};
 use crate::store::rebalance::{Phase, Reason};
 use crate::store::rebalance_driver::members::is_decision_due;
 use crate::store::rebalance_driver::status_exchange::MEMBERS_TIMEOUT;
 use crate::store::store::Store;
 use crate::store::traffic::Traffic;
-use crate::sys::Mutex;
 
 /// Supplies a store's data to the HTTP server.
 pub(crate) struct VisibleStore {
     store: Arc<Store>,
-    /// The previous status, used to compute the speed of a rebalance. The lock is not held during a call.
-    before: Mutex<Option<StoreStatus>>,
+    status: StatusPage,
 }
 
 impl VisibleStore {
     pub fn new(store: Arc<Store>) -> VisibleStore {
-        let before = Mutex::default();
-        VisibleStore { store, before }
+        let status = StatusPage::default();
+        VisibleStore { store, status }
     }
 }
 
@@ -54,18 +50,11 @@ impl Source for VisibleStore {
     }
 
     fn status(&self) -> Result<Value, Error> {
-        let (node, before) = (self.node(), self.before.lock().take());
-        let now = node.time();
-        let status = StoreStatus::ask_once(node.dialer(), node.location(), before.as_ref())?;
-        let mut json = status.json();
-        json["history"] = status.history_json(now, node.date_of(now));
-        *self.before.lock() = Some(status);
-        Ok(json)
+        self.status.read(self.node())
     }
 
     fn key(&self, key: &[u8]) -> Result<Value, Error> {
-        let node = self.node();
-        Ok(KeyStatus::ask(node.dialer(), node.location(), key)?.json())
+        key_page(self.node(), key)
     }
 
     fn add_metrics(&self, metrics: &mut Metrics) {
@@ -195,7 +184,7 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         ),
         stalled_by: Some(stalled_by.iter().map(Into::into).collect()),
         size_warnings: Some(store.large_values.warnings()),
-        history: has_history.then(|| store.traffic.history(&store.storage)),
+        history: has_history.then(|| store.traffic.history(&store.storage.memory)),
         node_id: store.restart.claim().map(DirectoryClaim::id),
         node_age: store.restart.claim().map(DirectoryClaim::age),
         missing: Some(missing.iter().map(Into::into).collect()),
@@ -203,20 +192,6 @@ pub(super) fn node_stats(store: &Store, count_primary: bool) -> wire::NodeStats 
         is_second_store: Some(routing.is_second_store),
         waiting: routing.wait.as_ref().map(ToString::to_string),
         ..of_node
-    }
-}
-
-/// Keeps only what clients need for their locks and scans.
-pub(super) fn for_any_user(stats: wire::NodeStats) -> wire::NodeStats {
-    wire::NodeStats {
-        replicas: stats.replicas,
-        stops_on_split: stats.stops_on_split,
-        program: stats.program,
-        serving: stats.serving,
-        is_stopped: stats.is_stopped,
-        phase: stats.phase,
-        placement_id: stats.placement_id,
-        ..Default::default()
     }
 }
 

@@ -3,12 +3,13 @@
 use crate::auth::{Action, Right};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::request::WriteRequest;
-use crate::protocol::rights::{to_key, to_list};
+use crate::diststore::KeyRange;
+use crate::protocol::rights::{TO_READ_ALL, to_key, to_list};
 use crate::protocol::transactions::is_record;
 use crate::rpc::caller;
 
 /// What the server checks before it reads the arguments of a call.
-pub(super) const METHODS: [(Right<'static>, &str); 4] = [
+pub(crate) const METHODS: [(Right<'static>, &str); 4] = [
     // The handlers of these methods check the keys.
     (
         Right::Anyone,
@@ -27,19 +28,19 @@ pub(super) const METHODS: [(Right<'static>, &str); 4] = [
     ),
 ];
 
-pub(super) fn check_read(key: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_read(key: &[u8]) -> Result<(), StoreError> {
     if is_record(key) {
         return Err(RefusalKind::Invalid.because("the key is reserved for transactions"));
     }
     caller::check("a read", to_key(Action::Read, key))
 }
 
-pub(super) fn check_write(key: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_write(key: &[u8]) -> Result<(), StoreError> {
     caller::check("a write", to_key(Action::Write, key))
 }
 
 /// Checks the right to a write, which may be the step of a transaction.
-pub(super) fn check_request(request: &WriteRequest) -> Result<(), StoreError> {
+pub(crate) fn check_request(request: &WriteRequest) -> Result<(), StoreError> {
     match request.step() {
         Some(_) => caller::check("a step of a transaction", Right::Node),
         None if request.attachment().is_some() => caller::check("the write of a link", Right::Node),
@@ -47,6 +48,14 @@ pub(super) fn check_request(request: &WriteRequest) -> Result<(), StoreError> {
     }
 }
 
-pub(super) fn check_prefix(prefix: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_prefix(prefix: &[u8]) -> Result<(), StoreError> {
     caller::check("all keys of the prefix", to_list(prefix))
+}
+
+/// Checks the right to a range. Without a prefix, it may cover all databases.
+pub(crate) fn check_range(range: &KeyRange, has_all_databases: bool) -> Result<(), StoreError> {
+    match range.prefix.as_deref().unwrap_or_default() {
+        [] if has_all_databases => caller::check("a scan of all databases", TO_READ_ALL),
+        prefix => check_prefix(prefix),
+    }
 }

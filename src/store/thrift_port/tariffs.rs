@@ -22,7 +22,7 @@ const PUT_WAIT: Duration = Duration::from_mins(1);
 const REPLY_COPIES: usize = 2;
 
 /// Returns the tariff for the arguments of a method. Calls between nodes have none, except for forwarded writes.
-pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tariff<'a>> {
+pub(crate) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tariff<'a>> {
     let mut tariff = ordinary(&memory.requests);
     match method {
         "write_as_primary" | "update_as_primary" => return Some(of_primary(memory)),
@@ -39,14 +39,14 @@ pub(super) fn of_method<'a>(memory: &'a WorkMemory, method: &str) -> Option<Tari
 }
 
 /// Returns the tariff for writes that have been sent to their primary.
-pub(super) fn of_primary(memory: &WorkMemory) -> Tariff<'_> {
+pub(crate) fn of_primary(memory: &WorkMemory) -> Tariff<'_> {
     Tariff {
         max_wait: PRIMARY_WAIT,
         ..ordinary(&memory.primary)
     }
 }
 
-pub(super) fn ordinary(budget: &Arc<Budget>) -> Tariff<'_> {
+pub(crate) fn ordinary(budget: &Arc<Budget>) -> Tariff<'_> {
     Tariff {
         budget,
         max_wait: CALL_TIMEOUT,
@@ -55,19 +55,19 @@ pub(super) fn ordinary(budget: &Arc<Budget>) -> Tariff<'_> {
 }
 
 /// Returns the memory that a reply with this entry takes.
-pub(super) fn of_entry(entry: &Option<Entry>) -> usize {
+pub(crate) fn of_entry(entry: &Option<Entry>) -> usize {
     REPLY_COPIES * entry.as_ref().map_or(0, Entry::size).min(MAX_VALUE)
 }
 
 /// Returns the memory that the values in a page of a scan take. The keys are not charged, because a node scans keys
 /// for a listing that holds memory already, and the scan would then wait for the listing.
-pub(super) fn of_values(keys: &[ListedKey]) -> usize {
+pub(crate) fn of_values(keys: &[ListedKey]) -> usize {
     let values = keys.iter().filter_map(|listed| listed.value.as_ref());
     REPLY_COPIES * values.map(Vec::len).sum::<usize>()
 }
 
 /// Returns the memory that a reply with these keys takes.
-pub(super) fn of_page(keys: &[ListedKey]) -> usize {
+pub(crate) fn of_page(keys: &[ListedKey]) -> usize {
     let bytes = |listed: &ListedKey| listed.key.len();
     keys.len() * ELEMENT + REPLY_COPIES * keys.iter().map(bytes).sum::<usize>()
 }

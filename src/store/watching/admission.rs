@@ -14,15 +14,15 @@ use std::time::Duration;
 use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::StoreSyncClient;
+use crate::node::Node;
 use crate::protocol::types::{Client, WAIT_TIMEOUTS};
 use crate::rpc::limits::ServerLimits;
 use crate::rpc::pool::Pool;
-use crate::store::cluster::view::View;
 use crate::sys::{Mutex, shares};
 
 /// Shared between threads.
-pub(super) struct Admission {
-    view: Arc<View>,
+pub(crate) struct Admission {
+    node: Node,
     /// The connections for long polls at other nodes. They are not part of `Peers`, because the watchdog and
     /// the health checks would take each long poll for a slow call.
     pub long_polls: Pool<Client>,
@@ -40,16 +40,16 @@ enum Purpose {
 }
 
 /// Counts one long poll until it is dropped.
-pub(super) struct Permit<'a> {
+pub(crate) struct Permit<'a> {
     admission: &'a Admission,
     purpose: Purpose,
 }
 
 impl Admission {
-    pub fn new(view: &Arc<View>) -> Arc<Admission> {
-        let dialer = view.node.member_dialer();
+    pub fn new(node: &Node) -> Arc<Admission> {
+        let dialer = node.member_dialer();
         Arc::new(Admission {
-            view: view.clone(),
+            node: node.clone(),
             long_polls: Pool::new(dialer, StoreSyncClient::new, WAIT_TIMEOUTS),
             permits: Mutex::default(),
             is_closed: AtomicBool::new(false),
@@ -93,7 +93,7 @@ impl Admission {
     /// Returns how many long polls of each of the two kinds this node may make at one peer. Together they stay
     /// below the peer's limit for one address, and within the descriptors that are reserved for outgoing calls.
     pub fn max_per_peer(&self) -> usize {
-        let members = self.view.routing().current().members().len();
+        let members = self.node.ring().len();
         let limits = self.limits();
         let by_descriptors = limits.max_connections / 10 / members.saturating_sub(1).max(1);
         by_descriptors.min(limits.max_per_address * 2 / 5).max(1)
@@ -101,13 +101,13 @@ impl Admission {
 
     /// Returns for how many feeds this node has threads. A feed takes one for each member.
     pub fn max_feeds_by_threads(&self) -> usize {
-        shares().followers.limit() / self.view.routing().current().members().len().max(1)
+        shares().followers.limit() / self.node.ring().len().max(1)
     }
 
     /// Returns for how many prefixes this node may log its commits. That is twice as many as all members may
     /// have feeds, because a log outlives its feed.
     pub fn max_logs(&self) -> usize {
-        2 * self.max_per_peer() * self.view.routing().current().members().len().max(1)
+        2 * self.max_per_peer() * self.node.ring().len().max(1)
     }
 
     /// Returns the number of long polls that are waiting on this node.
@@ -139,7 +139,7 @@ impl Admission {
     }
 
     fn limits(&self) -> &ServerLimits {
-        self.view.node.endpoint().server().limits()
+        self.node.endpoint().server().limits()
     }
 
     fn take(&self, purpose: Purpose, max: usize) -> Option<Permit<'_>> {
@@ -167,7 +167,7 @@ impl Drop for Permit<'_> {
 }
 
 /// Returns the refusal of a watcher for which there is no room. `what` names the things that are limited.
-pub(super) fn over_limit(max: usize, what: &str) -> StoreError {
+pub(crate) fn over_limit(max: usize, what: &str) -> StoreError {
     RefusalKind::OverLimit.because(format!(
         "this node has reached its limit of {max} {what}; watch one prefix instead of many keys or \
          prefixes, or raise --max-connections and --max-connections-per-ip on all nodes, and any limit of \

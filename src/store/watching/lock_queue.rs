@@ -29,7 +29,7 @@ const MAX_OFFERS: usize = 4096;
 type Rank = (i64, u64);
 
 /// Shared between threads.
-pub(super) struct LockQueues {
+pub(crate) struct LockQueues {
     created_at: Instant,
     /// The lock is held only to look at or change the queues and offers.
     state: Mutex<State>,
@@ -54,7 +54,7 @@ struct Offer {
 }
 
 /// A waiter's place in a queue, which it gives up when this value is dropped.
-pub(super) struct Place<'a> {
+pub(crate) struct Place<'a> {
     state: &'a Mutex<State>,
     key: &'a [u8],
     rank: Rank,

@@ -13,10 +13,10 @@
 //!
 //! This module calls `client_reads`, `partitions`, `cluster` and `storage`.
 
-mod admission;
+pub(super) mod admission;
 mod feed;
 mod key;
-mod lock_queue;
+pub(super) mod lock_queue;
 mod monitor;
 mod prefix;
 
@@ -63,7 +63,7 @@ impl Watches {
         guard: &Arc<PartitionGuard>,
         fetcher: &Arc<Fetcher>,
     ) -> Watches {
-        let admission = Admission::new(view);
+        let admission = Admission::new(&view.node);
         let prefixes = PrefixWaits::new(view, storage, &admission);
         Watches {
             view: view.clone(),
@@ -159,7 +159,7 @@ impl Watches {
 }
 
 /// Returns the end of a long poll whose caller allows it `timeout` milliseconds.
-fn deadline_after(timeout: i32) -> Result<Instant, StoreError> {
+pub(super) fn deadline_after(timeout: i32) -> Result<Instant, StoreError> {
     let Ok(millis) = u64::try_from(timeout) else {
         let reason = format!("the timeout is {timeout} ms; it must not be negative");
         return Err(RefusalKind::Invalid.because(reason));

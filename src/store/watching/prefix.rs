@@ -48,7 +48,7 @@ impl PrefixWaits {
         cursor: &[u8],
         until: Instant,
     ) -> Result<ChangedKeys, StoreError> {
-        let mut place = decode(cursor)?;
+        let mut place = Place::decode(cursor)?;
         // A node outside the placement would never have a complete feed, or it is about to exit.
         let routing = self.view.routing().clone();
         if !routing.is_serving() || !routing.current().contains(routing.me()) {
@@ -66,7 +66,7 @@ impl PrefixWaits {
             let must_list = news.has_gap && feed.is_complete();
             if must_list || !news.keys.is_empty() || Instant::now() >= until {
                 let date = self.view.node.date_of(self.view.node.time());
-                return Ok(ChangedKeys::new(news.keys, encode(place), must_list, date));
+                return Ok(ChangedKeys::new(news.keys, place.encode(), must_list, date));
             }
         }
     }
@@ -123,23 +123,4 @@ impl PrefixWaits {
         feed.follow_members();
         Ok(feed)
     }
-}
-
-fn encode(place: Place) -> Vec<u8> {
-    [place.log.to_be_bytes(), place.position.to_be_bytes()].concat()
-}
-
-fn decode(cursor: &[u8]) -> Result<Place, StoreError> {
-    if cursor.is_empty() {
-        return Ok(Place::default());
-    }
-    let Ok(bytes) = <[u8; 16]>::try_from(cursor) else {
-        let reason = "the cursor must be empty, or come from an earlier reply to this method";
-        return Err(RefusalKind::Invalid.because(reason));
-    };
-    let both = i128::from_be_bytes(bytes);
-    Ok(Place {
-        log: (both >> 64) as i64,
-        position: both as i64,
-    })
 }

@@ -73,7 +73,7 @@ fn a_write_of_the_log_is_neither_acknowledged_nor_seen_until_all_members_have_it
         }
         let is_healed = AtomicBool::new(false);
         let mut replies = together(5, |number| {
-            sleep(ms([0, 500, 500, 500, 2_500][number]));
+            sleep(ms([0, 100, 100, 100, 700][number]));
             let reply = match number {
                 0 => call(origin, "SET k new"),
                 1 => call(1, "GET k"),
@@ -107,6 +107,7 @@ fn a_member_of_the_log_reads_by_itself_but_never_says_that_a_key_has_expired() {
         sleep(ms(600));
         assert!(call(2, "GET brief").starts_with("-UNAVAILABLE"));
         cluster.heal();
+        cluster.settle();
         assert_eq!(call(2, "GET brief"), "$-1");
         assert_eq!(call(3, "DBSIZE"), ":1");
     });
@@ -117,11 +118,12 @@ fn a_request_that_the_log_has_given_up_never_overtakes_a_later_one() {
     simulate(4, || {
         let (cluster, stream) = (three_members(""), connect(2));
         let mut redis = Resp::new(&stream);
-        cluster.split(&[any(&HOSTS)], Link::Drops);
+        cluster.split(&[2], Link::Drops);
         let began = now();
         assert!(redis.call("SET k first").starts_with("-OUTCOMEUNKNOWN"));
         assert!(now() - began < ms(12_000));
         cluster.heal();
+        cluster.settle();
         assert_eq!(redis.call("SET k second"), "+OK");
         sleep(ms(5_000));
         assert_eq!(HOSTS.map(|host| call(host, "GET k")), ["\"second"; 3]);
@@ -132,11 +134,12 @@ fn a_request_that_the_log_has_given_up_never_overtakes_a_later_one() {
 fn a_watch_or_a_subscription_that_the_log_has_given_up_leaves_nothing_behind() {
     simulate(2, || {
         let (cluster, pooled) = (three_members(""), connect(2));
-        cluster.split(&[3], Link::Drops);
+        cluster.split(&[2], Link::Drops);
         let mut redis = Resp::new(&pooled);
         assert!(redis.call("WATCH k").starts_with('-'));
         assert!(Resp::new(&connect(2)).try_call("SUBSCRIBE news").is_err());
         cluster.heal();
+        cluster.settle();
         assert_eq!(redis.pipeline(&["MULTI", "INCR n", "EXEC"])[2], "[:1]");
         assert_eq!(call(2, "PUBLISH news text"), ":0");
     });

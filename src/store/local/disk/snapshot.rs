@@ -133,3 +133,8 @@ pub(super) fn read(directory: &Path, table: &Table) -> io::Result<Option<(Header
     })?;
     end.map(Some).ok_or_else(damaged)
 }
+
+/// Returns the bytes of a directory's snapshot, or 0 if it has none.
+pub(super) fn size(directory: &Path) -> u64 {
+    fs::metadata(directory.join(NAME)).map_or(0, |file| file.len())
+}

@@ -27,6 +27,13 @@ pub(crate) struct Received {
     arrived: Ticks,
 }
 
+impl Received {
+    fn is_upkeep(&self) -> bool {
+        // Greetings must stay ahead of all other requests.
+        matches!(self.request.language, Language::Upkeep | Language::Greeting)
+    }
+}
+
 /// What the leader knows about a member.
 #[derive(Clone, Default)]
 struct Progress {
@@ -46,6 +53,8 @@ pub(super) struct Leader {
     /// By seat. Of the leader's own entry, only `has_greeted` is used.
     members: Vec<Progress>,
     queue: VecDeque<Received>,
+    /// True while all requests but those for upkeep wait.
+    pub is_making_room: bool,
 }
 
 impl Leader {
@@ -54,6 +63,7 @@ impl Leader {
             seat: layout.leader,
             members: vec![Progress::default(); layout.shares.len()],
             queue: VecDeque::new(),
+            is_making_room: false,
         }
     }
 
@@ -140,7 +150,7 @@ impl Leader {
     pub fn has_work<C>(&self, member: &Member<C>) -> bool {
         // A frame cannot commit while a link is down, and might hand an item to a member that has died.
         let is_ready = |(_, it): (Seat, &Progress)| it.has_greeted && it.is_linked;
-        !self.queue.is_empty()
+        self.queue.iter().any(|it| !self.is_making_room || it.is_upkeep())
             && member.last() - member.committed < WINDOW
             // An absent member is trusted to have begun every epoch in which a frame was made.
             && self.stored_by_all(member).is_some()
@@ -155,6 +165,11 @@ impl Leader {
     }
 
     pub fn take_requests<C>(&mut self, member: &Member<C>) -> Vec<Received> {
+        if self.is_making_room {
+            let upkeep;
+            (upkeep, self.queue) = self.queue.drain(..).partition(Received::is_upkeep);
+            return upkeep.into();
+        }
         // One frame for all clients would keep them in step, and only one thread would be at work at a time. With
         // several, the members store the first while the leader runs the next.
         let queued: usize = self.queue.iter().map(|it| it.request.body.len()).sum();

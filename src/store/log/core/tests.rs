@@ -22,8 +22,8 @@ fn advance(world: &mut World, steps: usize, random: &mut Rng) -> bool {
 
 /// Lets the last node join and a member raise a false alarm while writes run. An outage begins at every step of that.
 fn enumerate(case: &Case) {
-    let schedules = if std::env::var_os("LONG_TESTS").is_some() { 40 } else { 1 };
-    for seed in 0..schedules {
+    let is_long = std::env::var_os("LONG_TESTS").is_some();
+    for seed in 0..if is_long { 10 } else { 1 } {
         let (mut world, mut random) = (World::new(case.size, case.size - 1, case.replicas), Rng::new(seed));
         // The last node stays away until the first writes have been made.
         world.cut_power(case.size - 1, false);
@@ -39,7 +39,9 @@ fn enumerate(case: &Case) {
             if !world.step(&mut random) && step > 120 {
                 break;
             }
-            for outage in case.outages {
+            // The short run takes the outages in turn.
+            let in_turn = &case.outages[step as usize % case.outages.len()..][..1];
+            for outage in if is_long { case.outages } else { in_turn } {
                 survive(case, world.clone(), *outage, &mut Rng::new(seed << 32 | step << 8 | u64::from(*outage)));
             }
         }

@@ -8,7 +8,7 @@ use crate::store::consensus::LeaseStatus;
 use crate::store::consensus::barrier::{Obstacle, SealedCopy};
 use crate::store::consensus::configuration::ConfigurationId;
 use crate::store::consensus::layout::{Claim, Index, Stage};
-use crate::store::local::{Checkpoint, Epoch};
+use crate::store::local::{Checkpoint, Epoch, Room};
 use crate::store::log::core::Invitation;
 
 /// What the mover must do next.
@@ -80,6 +80,7 @@ impl Log {
             share: share.map(|(_, share)| share),
             seat: configuration.seat_of(&me),
         });
+        state.rooms = vec![Room::default(); layout.shares.len()];
         std::mem::take(&mut state.links).values().for_each(|link| link.close());
         state.epoch = Some(Arc::new(Epoch::new(configuration, me, seat)));
         state.epoch.clone()
@@ -90,7 +91,7 @@ impl Log {
         let claim = Claim {
             epoch: state.core.standing().epoch,
             stage: state.core.stage(&wanted(state)),
-            offer: self.claim.load().offer,
+            offer: self.claim.load().offer.clone(),
         };
         *self.claim.swap(Arc::new(claim.clone())) != claim
     }

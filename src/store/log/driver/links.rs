@@ -9,7 +9,7 @@ use log::debug;
 use super::{Log, TICK};
 use crate::rpc::stream::Stream;
 use crate::store::consensus::layout::Seat;
-use crate::store::local::Epoch;
+use crate::store::local::{Epoch, Room};
 use crate::store::log::link::{Link, Reader};
 use crate::store::log::message::Message;
 use crate::sys::Instant;
@@ -59,6 +59,10 @@ impl Log {
         self.guard(|| {
             let is_current = self.step_in(epoch, |state| {
                 state.links.insert(peer, link.clone()).inspect(|earlier| earlier.close());
+                // The last link may have lost this member's report.
+                if let Some(own) = epoch.seat {
+                    state.rooms[own] = Room::default();
+                }
                 state.core.on_link(peer, true);
             });
             // `stop` and the next epoch have missed this link if they came first.
@@ -67,7 +71,14 @@ impl Log {
                     Ok(messages) => messages.into_iter(),
                     Err(e) => return debug!("a link of the log has ended: {e}"),
                 };
-                self.step_in(epoch, |state| messages.for_each(|it| state.core.on_message(peer, it)));
+                self.step_in(epoch, |state| {
+                    for message in messages {
+                        match message {
+                            Message::Room(room) => state.set_room(peer, room),
+                            _ => state.core.on_message(peer, message),
+                        }
+                    }
+                });
             }
         });
         link.close();

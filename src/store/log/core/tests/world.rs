@@ -121,7 +121,7 @@ impl World {
     /// Returns a world in which the first `founders` of `size` nodes have chosen a configuration.
     pub fn new(size: usize, founders: usize, replicas: usize) -> World {
         let members = Vec::from_iter((0..founders).map(|node| member(node, 1)));
-        let offer = Offer { replicas: Some(replicas), has_redis: false };
+        let offer = Offer { replicas: Some(replicas), ..Offer::default() };
         let node = Node {
             core: Some(Core::new(Checkpoint::default())),
             generation: 1,
