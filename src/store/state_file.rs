@@ -30,6 +30,13 @@ impl StateFile {
         directory: &Path,
         convert: impl FnOnce(W) -> Result<T, String>,
     ) -> Result<Option<T>, Error> {
+        self.read_body(directory, |body| {
+            convert(W::read_from_in_protocol(&mut TBinaryInputProtocol::new(body, true)).ok()?).ok()
+        })
+    }
+
+    /// Works like [`read`](StateFile::read) for a file in any encoding. `parse` returns None if it is malformed.
+    pub fn read_body<T>(&self, directory: &Path, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<Option<T>, Error> {
         let path = directory.join(self.name);
         let failed = |why: String| Error::Data(format!("{} {why}", path.display()));
         let damaged = || failed(format!("is damaged; {}", self.remedy));
@@ -50,10 +57,7 @@ impl StateFile {
                 self.format
             )));
         }
-        let read = W::read_from_in_protocol(&mut TBinaryInputProtocol::new(body, true));
-        convert(read.map_err(|_| damaged())?)
-            .map(Some)
-            .map_err(|_| damaged())
+        parse(body).map(Some).ok_or_else(damaged)
     }
 
     /// Replaces the file durably, which blocks for two syncs. If the disk is full, it calls `make_room` and tries
@@ -64,11 +68,17 @@ impl StateFile {
         state: &impl TSerializable,
         make_room: impl Fn(),
     ) -> io::Result<()> {
-        let mut bytes = vec![self.format];
+        let mut bytes = Vec::new();
         let mut output = TBinaryOutputProtocol::new(&mut bytes, true);
         state
             .write_to_out_protocol(&mut output)
             .map_err(io::Error::other)?;
+        self.write_body(directory, &bytes, make_room)
+    }
+
+    /// Works like [`write`](StateFile::write) for a file in any encoding.
+    pub fn write_body(&self, directory: &Path, body: &[u8], make_room: impl Fn()) -> io::Result<()> {
+        let mut bytes = [&[self.format], body].concat();
         bytes.extend(Md5::digest(&bytes));
         // The new file is written and synced under another name, and then renamed. After a power failure
         // the directory therefore has either the complete old state or the complete new one.

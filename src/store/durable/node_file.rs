@@ -183,7 +183,7 @@ fn write_state(state: &State, provenance: Option<&Provenance>, rows: Rows) -> Ve
         text["identity"] = provenance.to_json();
     }
     if let Some(list) = &state.trust {
-        text["trust"] = json!({ "networks": list.names(), "origin": list.origin.name() });
+        text["trust"] = trust_json(list);
     }
     // Sort explicitly, because the order of a map depends on a serde_json feature that any crate can enable.
     text.sort_all_objects();
@@ -275,7 +275,11 @@ fn parse_state(state: &Value) -> Option<State> {
     })
 }
 
-fn trust_list(list: &Value) -> Option<TrustList> {
+pub(crate) fn trust_json(list: &TrustList) -> Value {
+    json!({ "networks": list.names(), "origin": list.origin.name() })
+}
+
+pub(crate) fn trust_list(list: &Value) -> Option<TrustList> {
     let networks = list["networks"]
         .as_array()?
         .iter()

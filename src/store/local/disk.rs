@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `lock` | Nothing. A running node holds a lock on it. |
 //! | `promises` | The votes of the [consensus](crate::store::consensus). |
+//! | `node` | A [`NodeRecord`]. |
 //! | `journal-N` | [`Record`]s. The frames that are waiting share one append and one sync. |
 //! | `snapshot` | All keys, a [`Checkpoint`], and the number of the first journal that must be replayed on them. |
 //!
@@ -11,14 +12,18 @@
 //! removes the older journals. It does the same when it has copied or dropped ranges, which no journal records.
 //! Reads never come from the disk, so a sorted store would only rewrite each row again.
 //!
+//! With `--sync interval`, frames count as stored once they are written, and are synced within a second. After a restart
+//! such a node is not *sure* of its frames, so the barrier prefers the others.
+//!
 //! | part | job |
 //! |---|---|
 //! | `recovery` | Reads a directory. |
 //! | `snapshot` | Writes and reads a snapshot. |
 //! | `blocks` | Writes and reads a file of blocks with checksums. |
-//! | `record` | Defines what a journal holds. |
+//! | `record`, `node_record` | Define what the files hold. |
 
 mod blocks;
+mod node_record;
 mod record;
 mod recovery;
 mod snapshot;
@@ -35,15 +40,20 @@ use self::blocks::BlockWriter;
 use self::snapshot::Header;
 use super::Local;
 use crate::base::error::Error;
+use crate::store::durable::engine::SyncMode;
 use crate::store::table::Table;
-use crate::sys::{Condvar, Instant, Mutex, free_bytes, mpsc, sync_directory, thread};
+use crate::sys::{Condvar, Instant, Mutex, free_bytes, mpsc, sync_data, sync_directory, thread};
 
+pub(crate) use self::node_record::NodeRecord;
 pub(crate) use self::record::{Checkpoint, Record, Standing, Start};
 
 const LOCK: &str = "lock";
 
 /// A snapshot is due when the files have this many bytes, and three times as many as the table.
 const MIN_FILES: u64 = 64 << 20;
+
+/// The longest time for which `--sync interval` leaves a frame unsynced.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The disk is full unless it has room for the next snapshot, and for this many more bytes.
 const SPARE_BYTES: u64 = 64 << 20;
@@ -63,10 +73,13 @@ pub(crate) trait DiskEvents: Sync {
 enum Job {
     Record(Record),
     Checkpoint(Checkpoint),
+    /// Sync, only to see how long that takes.
+    Probe,
 }
 
 pub(crate) struct Disk {
-    path: PathBuf,
+    pub path: PathBuf,
+    sync: SyncMode,
     /// The number of the last journal that was found, and the bytes in all of them.
     found: (u64, u64),
     /// What waits for the next sync, or None once the disk is closed. The leader's window limits it.
@@ -86,7 +99,7 @@ impl Disk {
     ///
     /// # Errors
     /// Fails if the directory is in use, holds other files, or is damaged. It is then unchanged.
-    pub fn open(path: &Path, table: &Table) -> Result<(Disk, Checkpoint), Error> {
+    pub fn open(path: &Path, sync: SyncMode, table: &Table) -> Result<(Disk, Checkpoint), Error> {
         let open = || {
             fs::create_dir_all(path)?;
             let journals = recovery::list_journals(path)?;
@@ -99,6 +112,7 @@ impl Disk {
             sync_directory(&path.join(".."))?;
             let disk = Disk {
                 path: path.into(),
+                sync,
                 found: (journals.last().copied().unwrap_or(0), bytes),
                 queue: Mutex::new(Some(Vec::new())),
                 busy_since: Mutex::default(),
@@ -128,8 +142,12 @@ impl Disk {
         self.busy_since.lock().map_or(Duration::ZERO, |it| it.elapsed())
     }
 
-    /// Returns how long a sync takes at present.
-    pub fn sync_time(&self) -> Duration {
+    /// Returns how long a sync takes at present, and has that measured again. A node that is out of service makes no
+    /// other syncs.
+    pub fn measure_sync_time(&self) -> Duration {
+        if self.queue.lock().as_ref().is_some_and(Vec::is_empty) {
+            self.add(Job::Probe);
+        }
         let last = Duration::from_micros(self.sync_micros.load(Relaxed));
         last.max(self.busy_for())
     }
@@ -197,39 +215,48 @@ impl Disk {
         // The last journal may end with a torn block, so every start begins a new one.
         let (mut number, mut bytes) = (self.found.0 + 1, self.found.1);
         let (mut journal, mut records) = (self.create_journal(number)?, Vec::new());
-        while let Some(jobs) = self.next_jobs() {
+        let mut synced_at = Instant::now();
+        while let Some(jobs) = self.next_jobs(!journal.is_synced(), synced_at) {
             for job in jobs {
                 match job {
                     Job::Record(record) => records.push(record),
                     Job::Checkpoint(checkpoint) => {
-                        self.store(&mut journal, &mut records, events)?;
+                        self.store(&mut journal, &mut records, events, true)?;
                         (number, bytes) = (number + 1, 0);
                         journal = self.create_journal(number)?;
                         open.fetch_add(1, Relaxed);
                         let header = Header { first_journal: number, checkpoint };
                         headers.send(header).expect("the thread outlives its sender");
                     }
+                    Job::Probe if synced_at.elapsed() < SYNC_INTERVAL => (),
+                    Job::Probe => bytes += journal.append(&Vec::<Record>::new())?,
                 }
             }
-            bytes += self.store(&mut journal, &mut records, events)?;
+            let has_start = records.iter().any(|it| matches!(it, Record::Start(_)));
+            let must_sync = self.sync == SyncMode::Always || has_start || synced_at.elapsed() >= SYNC_INTERVAL;
+            if must_sync && !(records.is_empty() && journal.is_synced()) {
+                synced_at = Instant::now();
+            }
+            bytes += self.store(&mut journal, &mut records, events, must_sync)?;
             if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes) {
                 events.on_checkpoint_due();
             }
         }
-        Ok(())
+        if journal.is_synced() { Ok(()) } else { journal.sync() }
     }
 
-    /// Takes the records, and syncs them as one block. Returns its size.
-    fn store(&self, journal: &mut BlockWriter, records: &mut Vec<Record>, events: &dyn DiskEvents) -> io::Result<u64> {
-        if records.is_empty() {
-            return Ok(0);
-        }
+    /// Takes the records, and writes them as one block. Returns its size.
+    fn store(&self, journal: &mut BlockWriter, records: &mut Vec<Record>, events: &dyn DiskEvents, must_sync: bool) -> io::Result<u64> {
         let began = *self.busy_since.lock().insert(Instant::now());
-        let bytes = journal.append(records)?;
-        journal.sync()?;
-        self.sync_micros.store(began.elapsed().as_micros() as u64, Relaxed);
+        let bytes = if records.is_empty() { 0 } else { journal.append(records)? };
+        if must_sync && !journal.is_synced() {
+            journal.sync()?;
+            self.sync_micros.store(began.elapsed().as_micros() as u64, Relaxed);
+        }
         *self.busy_since.lock() = None;
-        events.on_stored(records.drain(..).count());
+        if !records.is_empty() {
+            events.on_stored(records.drain(..).count());
+        }
         Ok(bytes)
     }
 
@@ -242,17 +269,23 @@ impl Disk {
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {
-        let journal = BlockWriter::create(&recovery::journal(&self.path, number))?;
+        let mut journal = BlockWriter::create(&recovery::journal(&self.path, number))?.with_room_ahead();
+        if self.sync == SyncMode::Interval {
+            journal.append(&vec![Record::Interval])?;
+            journal.sync()?;
+        }
         sync_directory(&self.path)?;
-        Ok(journal.with_room_ahead())
+        Ok(journal)
     }
 
-    /// Waits for work. Returns None once the disk is closed.
-    fn next_jobs(&self) -> Option<Vec<Job>> {
-        let mut queue = self.queue.lock();
-        self.has_changed.wait_while(&mut queue, |queue| {
-            queue.as_ref().is_some_and(Vec::is_empty)
-        });
+    /// Waits for work, or until a sync is due. Returns None once the disk is closed.
+    fn next_jobs(&self, needs_sync: bool, synced_at: Instant) -> Option<Vec<Job>> {
+        let (mut queue, is_idle) = (self.queue.lock(), |it: &mut Option<Vec<Job>>| it.as_ref().is_some_and(Vec::is_empty));
+        if needs_sync {
+            self.has_changed.wait_while_for(&mut queue, is_idle, SYNC_INTERVAL.saturating_sub(synced_at.elapsed()));
+        } else {
+            self.has_changed.wait_while(&mut queue, is_idle);
+        }
         queue.as_mut().map(mem::take)
     }
 }
@@ -260,7 +293,14 @@ impl Disk {
 /// Writes a snapshot, and removes the journals that it replaces.
 fn replace_journals(path: &Path, local: &Local, header: Header) -> io::Result<()> {
     let first_journal = header.first_journal;
-    snapshot::write(path, &local.table, header, || local.applying())?;
+    snapshot::write(path, &local.table, header, || {
+        let until = local.applying();
+        // With `--sync interval`, the table is ahead of the disk.
+        for number in recovery::list_journals(path)? {
+            sync_data(&File::open(recovery::journal(path, number))?)?;
+        }
+        Ok(until)
+    })?;
     for number in recovery::list_journals(path)? {
         if number < first_journal {
             fs::remove_file(recovery::journal(path, number))?;

@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 use crate::base::location::Location;
-use crate::protocol::placement::{Placement, ProcessId};
+use crate::protocol::placement::{Key, Placement, ProcessId};
 use crate::protocol::ranges::Ranges;
 use crate::store::consensus::configuration::{Configuration, ConfigurationId};
 use crate::store::consensus::layout::{Layout, Seat};
@@ -61,9 +61,10 @@ impl Epoch {
         self.members.iter().map(|it| &it.location)
     }
 
-    /// Returns the holder of a point that all members agree on.
-    pub fn first_holder(&self, point: u32) -> Option<Seat> {
-        self.layout.shares.iter().position(|it| it.held.contains(point))
+    /// Returns the holder of a key that all members agree on. Clients turn to its first replica, so that comes first.
+    pub fn first_holder(&self, key: Key<'_>) -> Option<Seat> {
+        let holders = (0..self.size()).filter(|seat| self.layout.shares[*seat].held.contains(key.point));
+        holders.min_by_key(|seat| !self.placement.is_primary(&self.members[*seat], key))
     }
 
     /// Divides ranges among their holders, this process first. Closed ranges are left out.

@@ -43,7 +43,7 @@ use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 use crate::sys::{Block, Condvar, Instant, Mutex, Recycled, mpsc};
 
-pub(crate) use self::disk::{Checkpoint, Disk, DiskEvents, Record, Standing, Start};
+pub(crate) use self::disk::{Checkpoint, Disk, DiskEvents, NodeRecord, Record, Standing, Start};
 pub(crate) use self::epoch::Epoch;
 pub(crate) use self::frame::{Databases, Frame};
 pub(crate) use super::consensus::layout::Index;

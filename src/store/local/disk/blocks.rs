@@ -4,11 +4,12 @@
 //! |---|---|
 //! | 8 | the length of the value |
 //! | 8 | the XXH3 of the value |
-//! | 8 | the XXH3 of the 16 bytes before, seeded with the block's offset and the number of the format |
+//! | 8 | the length of the file that was synced when the block was written |
+//! | 8 | the XXH3 of the 24 bytes before, seeded with the block's offset and the number of the format |
 //! | the rest | the value |
 //!
-//! Zeros may follow the last block. A journal is synced after each block, so a power cut can tear only the last one.
-//! A bad block that has a successor is therefore damage.
+//! Zeros may follow the last block. A power cut can tear only the blocks that were not synced, so a bad block is damage
+//! if a later one says that it was.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -24,7 +25,7 @@ use crate::base::encoding::{append, decode};
 use crate::sys::sync_data;
 
 const FORMAT: u64 = 1;
-const HEADER: usize = 24;
+const HEADER: usize = 32;
 
 /// A journal grows by this many zeros at a time.
 const ROOM: usize = 1 << 20;
@@ -32,18 +33,18 @@ const ROOM: usize = 1 << 20;
 /// The largest buffer that is kept between blocks.
 const BUFFER: usize = 1 << 20;
 
-fn header(length: u64, checksum: u64, offset: u64) -> [u8; HEADER] {
-    let fields = [length, checksum].map(u64::to_le_bytes);
+/// `fields` are the first three of the table above.
+fn header(fields: [u64; 3], offset: u64) -> [u8; HEADER] {
+    let fields = fields.map(u64::to_le_bytes);
     let own = xxh3_64_with_seed(fields.as_flattened(), offset << 8 | FORMAT);
-    let all = [fields[0], fields[1], own.to_le_bytes()];
-    all.as_flattened().try_into().expect("it has three fields")
+    let all = [fields[0], fields[1], fields[2], own.to_le_bytes()];
+    all.as_flattened().try_into().expect("it has four fields")
 }
 
-/// Returns the length and the checksum of a block, if this is a valid header for its offset.
-fn parse_header(bytes: &[u8; HEADER], offset: u64) -> Option<(u64, u64)> {
-    let field = |nth: usize| u64::from_le_bytes(bytes.as_chunks().0[nth]);
-    let (length, checksum) = (field(0), field(1));
-    (length > 0 && *bytes == header(length, checksum, offset)).then_some((length, checksum))
+/// Returns those fields, if this is a valid header for its offset.
+fn parse_header(bytes: &[u8; HEADER], offset: u64) -> Option<[u64; 3]> {
+    let fields = [0, 1, 2].map(|nth| u64::from_le_bytes(bytes.as_chunks().0[nth]));
+    (fields[0] > 0 && *bytes == header(fields, offset)).then_some(fields)
 }
 
 pub(super) struct BlockWriter {
@@ -51,6 +52,7 @@ pub(super) struct BlockWriter {
     /// The end of the last block, and the end of the zeros after it.
     end: u64,
     size: u64,
+    synced: u64,
     room: usize,
     buffer: Vec<u8>,
 }
@@ -61,6 +63,7 @@ impl BlockWriter {
             file: File::create(path)?,
             end: 0,
             size: 0,
+            synced: 0,
             room: 0,
             buffer: Vec::new(),
         })
@@ -77,7 +80,7 @@ impl BlockWriter {
         self.buffer.resize(HEADER, 0);
         append(value, &mut self.buffer);
         let (length, (start, body)) = (self.buffer.len(), self.buffer.split_at_mut(HEADER));
-        start.copy_from_slice(&header(body.len() as u64, xxh3_64(body), self.end));
+        start.copy_from_slice(&header([body.len() as u64, xxh3_64(body), self.synced], self.end));
         // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost.
         if self.end + length as u64 > self.size && length < self.room / 16 {
             // A node that restarts again and again leaves short journals.
@@ -92,12 +95,18 @@ impl BlockWriter {
         Ok(length as u64)
     }
 
-    pub fn sync(&self) -> io::Result<()> {
-        sync_data(&self.file)
+    pub fn is_synced(&self) -> bool {
+        self.synced == self.end
+    }
+
+    pub fn sync(&mut self) -> io::Result<()> {
+        sync_data(&self.file)?;
+        self.synced = self.end;
+        Ok(())
     }
 }
 
-/// Passes the values in a file to `visit`, and returns the bytes of their blocks. A torn last block is ignored, and
+/// Passes the values in a file to `visit`, and returns the bytes of their blocks. A torn end is ignored, and
 /// the flag is true then.
 pub(super) fn read<T: DeserializeOwned>(
     path: &Path,
@@ -112,7 +121,7 @@ pub(super) fn read<T: DeserializeOwned>(
     loop {
         take(HEADER as u64, &mut bytes)?;
         let start = bytes.first_chunk();
-        let Some((length, checksum)) = start.and_then(|it| parse_header(it, offset)) else {
+        let Some([length, checksum, _]) = start.and_then(|it| parse_header(it, offset)) else {
             break;
         };
         take(length, &mut bytes)?;
@@ -127,14 +136,14 @@ pub(super) fn read<T: DeserializeOwned>(
     input.read_to_end(&mut bytes)?;
     let path = path.display();
     let mut later = bytes.array_windows().zip(offset + 1..);
-    if later.any(|(bytes, offset)| parse_header(bytes, offset).is_some()) {
+    if later.any(|(bytes, start)| parse_header(bytes, start).is_some_and(|[.., synced]| synced > offset)) {
         return Err(io::Error::other(format!(
             "{path} is damaged at byte {offset}"
         )));
     }
     let is_torn = bytes.iter().any(|byte| *byte != 0);
     if is_torn {
-        warn!("ignoring the incomplete last block of {path}, at byte {offset}");
+        warn!("ignoring the incomplete end of {path}, at byte {offset}");
     }
     Ok((offset, is_torn))
 }

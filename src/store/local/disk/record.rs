@@ -42,6 +42,8 @@ pub(crate) enum Record {
     Frame { frame: Arc<Frame>, committed: Index },
     /// The frames up to this one have committed.
     Commit(Index),
+    /// The frames of this journal are acknowledged before they are synced.
+    Interval,
 }
 
 /// The end of a node's log. Its table has the frames up to `committed`.

@@ -13,7 +13,7 @@ use crate::sys::sync_data;
 const JOURNAL: &str = "journal-";
 
 /// The files of a directory besides its journals. The consensus writes the first two.
-const OTHER_FILES: [&str; 6] = ["promises", "promises.new", LOCK, snapshot::NAME, snapshot::UNFINISHED, "lost+found"];
+const OTHER_FILES: [&str; 8] = ["promises", "promises.new", "node", "node.new", LOCK, snapshot::NAME, snapshot::UNFINISHED, "lost+found"];
 
 pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{JOURNAL}{number}"))
@@ -59,12 +59,14 @@ pub(super) fn recover(
             return Err(incomplete());
         }
         let path = journal(directory, *number);
+        let mut may_be_short = false;
         let (length, is_torn) = blocks::read(&path, |records: Vec<Record>| {
+            may_be_short |= matches!(records.first(), Some(Record::Interval));
             records.into_iter().try_for_each(|it| replay.add(it))
         })?;
         bytes += length;
         // Damage to a block that was synced and acknowledged looks the same as a tear.
-        replay.log.standing.is_sure &= !is_torn;
+        replay.log.standing.is_sure &= !is_torn && !may_be_short;
         // The last process may have ended before its sync, and this one is about to report these frames as stored.
         sync_data(&File::open(path)?)?;
     }
@@ -101,6 +103,7 @@ impl Replay<'_> {
                 self.log.tail.push_back(frame);
             }
             Record::Commit(index) => self.commit_until(index)?,
+            Record::Interval => (),
         }
         Ok(())
     }

@@ -54,12 +54,12 @@ struct LargeRow {
     expires_at: Option<i64>,
 }
 
-/// Writes a snapshot. `applying` returns the last frame that the table has begun to take.
+/// Writes a snapshot. `applying` returns the last frame that the table has begun to take, once the journals have it.
 pub(super) fn write(
     directory: &Path,
     table: &Table,
     header: Header,
-    applying: impl FnOnce() -> Index,
+    applying: impl FnOnce() -> io::Result<Index>,
 ) -> io::Result<()> {
     let mut file = BlockWriter::create(&directory.join(UNFINISHED))?;
     let (mut next, mut unsynced) = (Some(Cursor::default()), 0);
@@ -94,7 +94,7 @@ pub(super) fn write(
         append(Part::Rows(rows))?;
         next = page.next;
     }
-    let until = applying();
+    let until = applying()?;
     append(Part::End { header, until })?;
     file.sync()?;
     fs::rename(directory.join(UNFINISHED), directory.join(NAME))?;

@@ -13,6 +13,7 @@ use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::versions::Value;
 use crate::store::local::{Databases, Frame, Index};
+use crate::store::durable::engine::SyncMode;
 use crate::store::table::Table;
 
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
@@ -54,7 +55,11 @@ fn contents(table: &Table) -> [Option<(i64, Value)>; 3] {
 /// Writes a journal with a block for each record, and returns where the blocks end.
 fn write_journal(path: &Path, number: u64, records: impl Iterator<Item = Record>) -> Vec<usize> {
     let mut journal = BlockWriter::create(&recovery::journal(path, number)).unwrap();
-    let sizes = records.map(|record| journal.append(&vec![record]).unwrap() as usize);
+    let sizes = records.map(|record| {
+        let size = journal.append(&vec![record]).unwrap() as usize;
+        journal.sync().unwrap();
+        size
+    });
     let ends = sizes.scan(0, |end, size| {
         *end += size;
         Some(*end)
@@ -91,14 +96,14 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
             first_journal: 2,
             checkpoint: Checkpoint { standing: standing(), committed: 10, version: 10, ..Checkpoint::default() },
         };
-        snapshot::write(directory.path(), &shown, header, || 30).unwrap();
+        snapshot::write(directory.path(), &shown, header, || Ok(30)).unwrap();
         write_journal(
             directory.path(),
             2,
             stored(&frames[10..]).chain([start(40)]),
         );
         let table = Table::default();
-        let (_, recovered) = Disk::open(directory.path(), &table).unwrap();
+        let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &table).unwrap();
         assert_eq!((recovered.committed, recovered.version), (40, 40));
         assert_eq!(contents(&table), contents(&expected), "seed {seed}");
     }
@@ -109,7 +114,7 @@ fn a_commit_on_its_own_leaves_no_tail() {
     let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(5, &mut Rng::new(1)));
     let records = [start(0)].into_iter().chain(stored(&frames));
     write_journal(directory.path(), 1, records.chain([Record::Commit(5)]));
-    let (_, recovered) = Disk::open(directory.path(), &Table::default()).unwrap();
+    let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
     assert_eq!((recovered.committed, recovered.tail.len()), (5, 0));
 }
 
@@ -122,7 +127,7 @@ fn a_start_drops_the_frames_after_its_cut() {
         [start(0)].into_iter().chain(stored(&frames)),
     );
     write_journal(directory.path(), 2, [start(4)].into_iter());
-    let (_, recovered) = Disk::open(directory.path(), &Table::default()).unwrap();
+    let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
     assert_eq!((recovered.committed, recovered.tail.len()), (4, 0));
 }
 
@@ -136,7 +141,7 @@ fn a_changed_byte_is_a_tear_in_the_last_block_and_damage_anywhere_else() {
         let mut bytes = whole.clone();
         bytes[position] ^= 1;
         fs::write(recovery::journal(path, 1), bytes).unwrap();
-        let opened = Disk::open(path, &Table::default());
+        let opened = Disk::open(path, SyncMode::Always, &Table::default());
         let last = opened.map(|(_, it)| (it.committed + it.tail.len() as Index, it.standing.is_sure));
         assert_eq!(last.ok(), (position >= ends[1]).then_some((1, false)), "{position}");
     }
@@ -147,6 +152,25 @@ fn a_directory_with_a_missing_journal_or_a_foreign_file_is_refused() {
     for name in ["journal-2", "node.json"] {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(name), "").unwrap();
-        assert!(Disk::open(directory.path(), &Table::default()).is_err());
+        assert!(Disk::open(directory.path(), SyncMode::Always, &Table::default()).is_err());
     }
+}
+
+#[test]
+fn a_bad_block_is_a_tear_if_no_later_one_has_followed_a_sync() {
+    let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(3, &mut Rng::new(1)));
+    let path = recovery::journal(directory.path(), 1);
+    let mut journal = BlockWriter::create(&path).unwrap();
+    let synced = journal.append(&vec![Record::Interval, start(0)]).unwrap();
+    journal.sync().unwrap();
+    stored(&frames).for_each(|record| _ = journal.append(&vec![record]).unwrap());
+    let reopen = || {
+        let (_, end) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
+        (end.committed + end.tail.len() as Index, end.standing.is_sure)
+    };
+    assert_eq!(reopen(), (3, false));
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[synced as usize] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    assert_eq!(reopen(), (0, false));
 }
