@@ -3626,10 +3626,14 @@ pub struct NodeStats {
   pub survives_alone: Option<bool>,
   /// True if the node has stopped serving because it has founded a second store by mistake.
   pub is_second_store: Option<bool>,
+  /// Tells apart stores that have the same name.
+  pub store_id: Option<i64>,
+  /// The era of the configuration. A store that was founded later has a higher one.
+  pub era: Option<i64>,
 }
 
 impl NodeStats {
-  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30, F31, F32, F33, F34, F35, F36, F37, F38, F39, F40, F41, F42, F43, F44, F45, F46, F47, F48, F49, F50, F51, F52, F53, F54, F55, F56, F57, F58, F59>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30, out_of_service: F31, fault: F32, stalled_by: F33, certificate_expires_at: F34, tls_warnings: F35, full_memory: F36, node_id: F37, node_age: F38, outdated: F39, side_keys: F40, lacks_keys: F41, evicted_keys: F42, is_making_room: F43, keeps_tombstones_for: F44, users_digest: F45, access_warnings: F46, redis_refusals: F47, redis: F48, history: F49, waiting: F50, cluster_size: F51, denials: F52, size_warnings: F53, queue_warnings: F54, has_reserve: F55, voters: F56, unreached_voters: F57, survives_alone: F58, is_second_store: F59) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>>, F31: Into<Option<BTreeMap<String, String>>>, F32: Into<Option<String>>, F33: Into<Option<Vec<locator::Location>>>, F34: Into<Option<i64>>, F35: Into<Option<Vec<String>>>, F36: Into<Option<String>>, F37: Into<Option<i64>>, F38: Into<Option<i64>>, F39: Into<Option<String>>, F40: Into<Option<i64>>, F41: Into<Option<bool>>, F42: Into<Option<i64>>, F43: Into<Option<bool>>, F44: Into<Option<i64>>, F45: Into<Option<String>>, F46: Into<Option<Vec<String>>>, F47: Into<Option<Vec<String>>>, F48: Into<Option<RedisStats>>, F49: Into<Option<TrafficHistory>>, F50: Into<Option<String>>, F51: Into<Option<i32>>, F52: Into<Option<Vec<String>>>, F53: Into<Option<Vec<String>>>, F54: Into<Option<Vec<String>>>, F55: Into<Option<bool>>, F56: Into<Option<i32>>, F57: Into<Option<Vec<locator::Location>>>, F58: Into<Option<bool>>, F59: Into<Option<bool>> {
+  pub fn new<F1, F2, F3, F4, F5, F6, F7, F8, F9, F10, F11, F12, F13, F14, F15, F16, F17, F30, F31, F32, F33, F34, F35, F36, F37, F38, F39, F40, F41, F42, F43, F44, F45, F46, F47, F48, F49, F50, F51, F52, F53, F54, F55, F56, F57, F58, F59, F60, F61>(keys: F1, primary_keys: F2, bytes: F3, replicas: F4, phase: F5, serving: F6, keys_received: F7, placement_id: F8, server: F9, silent: F10, silent_for: F11, superseded: F12, cut_links: F13, is_stopped: F14, stops_on_split: F15, program: F16, missing: F17, full_disk: F30, out_of_service: F31, fault: F32, stalled_by: F33, certificate_expires_at: F34, tls_warnings: F35, full_memory: F36, node_id: F37, node_age: F38, outdated: F39, side_keys: F40, lacks_keys: F41, evicted_keys: F42, is_making_room: F43, keeps_tombstones_for: F44, users_digest: F45, access_warnings: F46, redis_refusals: F47, redis: F48, history: F49, waiting: F50, cluster_size: F51, denials: F52, size_warnings: F53, queue_warnings: F54, has_reserve: F55, voters: F56, unreached_voters: F57, survives_alone: F58, is_second_store: F59, store_id: F60, era: F61) -> NodeStats where F1: Into<Option<i64>>, F2: Into<Option<i64>>, F3: Into<Option<i64>>, F4: Into<Option<i32>>, F5: Into<Option<Phase>>, F6: Into<Option<bool>>, F7: Into<Option<i64>>, F8: Into<Option<i64>>, F9: Into<Option<ServerStats>>, F10: Into<Option<Vec<locator::Location>>>, F11: Into<Option<i64>>, F12: Into<Option<i64>>, F13: Into<Option<Vec<locator::Location>>>, F14: Into<Option<bool>>, F15: Into<Option<bool>>, F16: Into<Option<String>>, F17: Into<Option<Vec<locator::Location>>>, F30: Into<Option<String>>, F31: Into<Option<BTreeMap<String, String>>>, F32: Into<Option<String>>, F33: Into<Option<Vec<locator::Location>>>, F34: Into<Option<i64>>, F35: Into<Option<Vec<String>>>, F36: Into<Option<String>>, F37: Into<Option<i64>>, F38: Into<Option<i64>>, F39: Into<Option<String>>, F40: Into<Option<i64>>, F41: Into<Option<bool>>, F42: Into<Option<i64>>, F43: Into<Option<bool>>, F44: Into<Option<i64>>, F45: Into<Option<String>>, F46: Into<Option<Vec<String>>>, F47: Into<Option<Vec<String>>>, F48: Into<Option<RedisStats>>, F49: Into<Option<TrafficHistory>>, F50: Into<Option<String>>, F51: Into<Option<i32>>, F52: Into<Option<Vec<String>>>, F53: Into<Option<Vec<String>>>, F54: Into<Option<Vec<String>>>, F55: Into<Option<bool>>, F56: Into<Option<i32>>, F57: Into<Option<Vec<locator::Location>>>, F58: Into<Option<bool>>, F59: Into<Option<bool>>, F60: Into<Option<i64>>, F61: Into<Option<i64>> {
     NodeStats {
       keys: keys.into(),
       primary_keys: primary_keys.into(),
@@ -3678,6 +3682,8 @@ impl NodeStats {
       unreached_voters: unreached_voters.into(),
       survives_alone: survives_alone.into(),
       is_second_store: is_second_store.into(),
+      store_id: store_id.into(),
+      era: era.into(),
     }
   }
 }
@@ -3732,6 +3738,8 @@ impl TSerializable for NodeStats {
     let mut f_57: Option<Vec<locator::Location>> = None;
     let mut f_58: Option<bool> = None;
     let mut f_59: Option<bool> = None;
+    let mut f_60: Option<i64> = None;
+    let mut f_61: Option<i64> = None;
     loop {
       let field_ident = i_prot.read_field_begin()?;
       if field_ident.field_type == TType::Stop {
@@ -4000,6 +4008,14 @@ impl TSerializable for NodeStats {
           let val = i_prot.read_bool()?;
           f_59 = Some(val);
         },
+        60 => {
+          let val = i_prot.read_i64()?;
+          f_60 = Some(val);
+        },
+        61 => {
+          let val = i_prot.read_i64()?;
+          f_61 = Some(val);
+        },
         _ => {
           i_prot.skip(field_ident.field_type)?;
         },
@@ -4055,6 +4071,8 @@ impl TSerializable for NodeStats {
       unreached_voters: f_57,
       survives_alone: f_58,
       is_second_store: f_59,
+      store_id: f_60,
+      era: f_61,
     };
     Ok(ret)
   }
@@ -4343,6 +4361,16 @@ impl TSerializable for NodeStats {
     if let Some(fld_var) = self.is_second_store {
       o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Bool, 59))?;
       o_prot.write_bool(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.store_id {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 60))?;
+      o_prot.write_i64(fld_var)?;
+      o_prot.write_field_end()?
+    }
+    if let Some(fld_var) = self.era {
+      o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::I64, 61))?;
+      o_prot.write_i64(fld_var)?;
       o_prot.write_field_end()?
     }
     o_prot.write_field_stop()?;

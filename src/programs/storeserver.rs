@@ -3,7 +3,6 @@
 mod rescue;
 
 use std::collections::BTreeSet;
-use std::mem;
 use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -24,7 +23,9 @@ use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
 use crate::auth::Users;
 use crate::store::work_memory::WorkMemory;
-use crate::store::log_store::{LogStore, Settings, Stored};
+use crate::store::log_store::{LogStore, Settings};
+use crate::store::stored::Stored;
+use crate::store::durable::provenance::Origin;
 use crate::store::store::Store;
 use crate::store::thrift_port::StoreHandler;
 use crate::sys::{memory_limit, processors};
@@ -38,9 +39,6 @@ const PORTS: u16 = 25;
 
 /// Each arena of the allocator keeps some freed memory, so a small container on a large host gets only a few.
 const MEMORY_PER_ARENA: u64 = 128 << 20;
-
-/// The options that a store on the log does not have.
-const WITHOUT_LOG: [&str; 2] = ["sync", "restore_as"];
 
 const EXAMPLES: &[&str] = &[
     "storeserver                           # on one host, in several terminals",
@@ -189,7 +187,7 @@ struct Options {
     page_delay: u64,
 
     /// Run the store on one log (experimental)
-    #[arg(long, hide = true, conflicts_with_all = WITHOUT_LOG)]
+    #[arg(long, hide = true)]
     one_log: bool,
 
     #[command(flatten, next_help_heading = "Redis protocol")]
@@ -216,6 +214,13 @@ impl Options {
             memory,
         };
         limits.within(self.node.limits.max_message())
+    }
+
+    fn sync_mode(&self) -> SyncMode {
+        match self.sync.as_str() {
+            "interval" => SyncMode::Interval,
+            _ => SyncMode::Always,
+        }
     }
 
     fn cache_keys(&self) -> Result<CacheKeys, Error> {
@@ -285,10 +290,12 @@ pub fn simulate(
 }
 
 /// Fails if `--restore-as` would take a node's original directory away from its cluster without consent.
-fn refuse_to_convert_original(options: &Options) -> Result<(), Error> {
+///
+/// `original_of` is the cluster of the directory, unless that is a copy.
+fn refuse_to_convert(options: &Options, original_of: Option<&str>) -> Result<(), Error> {
     if let (Some(path), Some(name)) = (&options.data, &options.restore_as)
         && !options.restore_in_place
-        && let Some(network) = Directory::cluster_of_original(path)
+        && let Some(network) = original_of
         && network != format!("{SERVICE}/{name}")
     {
         return Err(Error::Usage(format!(
@@ -328,9 +335,20 @@ fn listed_founders(peers: &[Location]) -> Option<usize> {
 
 /// Runs a node whose store is on the log, until it has left the cluster.
 fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (redis, users): (Option<RedisServer>, Option<Users>)) -> Result<(), Error> {
-    let stored = options.data.as_deref().map(Stored::open).transpose()?;
-    let stored = stored.unwrap_or_default();
-    let (mut former_members, is_returning) = (stored.former_members(), stored.network().is_some());
+    let stored = options.data.as_deref().map(|path| Stored::open(path, options.sync_mode()));
+    let (mut stored, mut is_forced) = (stored.transpose()?.unwrap_or_default(), options.force_bootstrap);
+    if let (Some(path), Some(name)) = (&options.data, &options.restore_as) {
+        let own = stored.network().filter(|_| stored.origin() == Origin::Original);
+        refuse_to_convert(options, own)?;
+        if stored.assign_to(&format!("{SERVICE}/{name}"))? {
+            info!("opening {} as a node of the separate cluster {name}", path.display());
+        }
+        // Without a peer, no other directory of the backup can turn up.
+        is_forced |= stored.origin() == Origin::OtherCluster && !options.node.names_peers();
+    }
+    let is_returning = stored.network().is_some();
+    // A variable that happens to be exported must not lead a backup into the production cluster.
+    let ignores_peers = (options.restore_as.is_some() || stored.origin() != Origin::Original) && !options.node.names_peers();
     if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
@@ -341,7 +359,7 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
     let limits = options.limits(memory.limit.unwrap_or(usize::MAX));
     let work_memory = options.max_work_memory.map(|bytes| WorkMemory::limited(bytes, limits.value)).transpose()?;
     let in_container = memory.container.map(|it| WorkMemory::new(Some(it.work_memory)));
-    let mut peers = options.node.peers(&node);
+    let mut peers = if ignores_peers { Vec::new() } else { options.node.peers(&node) };
     let cluster_size = options.cluster_size.map(usize::from);
     let settings = Settings {
         replicas: options.replicas.map(usize::from),
@@ -352,14 +370,13 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
         max_collection: options.max_value.unwrap_or(DEFAULT_COLLECTION),
         cluster_size: cluster_size.unwrap_or(0),
         founders: cluster_size.or(listed_founders(&peers)).unwrap_or(1),
-        is_forced: options.force_bootstrap,
+        is_forced,
     };
     let store = LogStore::new(node.clone(), settings, stored);
     cli::end_node_on_signals(&node, || "the other members may lack some of this node's keys".into());
     if is_returning {
-        former_members.extend(mem::replace(&mut peers, vec![node.location().clone()]));
-        former_members.remove(node.location());
-        node.add_seeds(Vec::from_iter(former_members)).map_err(Error::Io)?;
+        store.find_members(&peers, is_forced)?;
+        peers = vec![node.location().clone()];
     }
     let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);
     let served = match redis {
@@ -393,7 +410,8 @@ fn run(
         ));
     }
     let mut bind = options.node.bind_options_for_any_threads(PORTS)?;
-    refuse_to_convert_original(options)?;
+    let to_restore = options.data.as_deref().filter(|_| options.restore_as.is_some());
+    refuse_to_convert(options, to_restore.and_then(Directory::cluster_of_original).as_deref())?;
     let users = options.users.load()?;
     let redis = options
         .redis
@@ -402,11 +420,7 @@ fn run(
     if options.one_log {
         return run_on_log(options, &memory, bind, (redis, users));
     }
-    let sync = match options.sync.as_str() {
-        "interval" => SyncMode::Interval,
-        _ => SyncMode::Always,
-    };
-    let open = |path| open(path, sync, bind.network.as_deref());
+    let open = |path| open(path, options.sync_mode(), bind.network.as_deref());
     let mut directory = options.data.as_deref().map(open).transpose()?;
     let mut is_forced = options.force_bootstrap;
     if let (Some(directory), Some(name)) = (&mut directory, &options.restore_as)

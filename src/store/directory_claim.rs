@@ -11,18 +11,17 @@
 //!    knows which. The copy therefore does not look for the members that it remembers, and needs `-h`.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::cluster::peers::Peers;
 use super::cluster::survey::{Answer, check_protocols, survey};
-use super::cluster::view::View;
 use super::durable::directory::Directory;
 use super::durable::provenance::Origin;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::parallel::parallel_map;
-use crate::diststore::{NodeStats, TStoreSyncClient};
+use crate::base::shutdown::Shutdown;
+use crate::diststore::NodeStats;
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
 use crate::store::lineage::Absentees;
@@ -39,14 +38,19 @@ pub(crate) struct DirectoryClaim {
     /// The node id.
     id: u64,
     began: Instant,
-    /// The name of the directory's cluster. It is empty if the directory is new.
-    network: String,
     path: PathBuf,
-    origin: Origin,
-    /// The address at which the directory was last used, if it records one.
-    former_address: Option<Location>,
-    /// The members of the placement that the directory has saved, and any others that its restore waits for.
-    former_members: BTreeSet<Location>,
+    former: Former,
+}
+
+/// What a directory says about its last use.
+pub(crate) struct Former {
+    /// The name of its cluster. It is empty if the directory is new.
+    pub network: String,
+    pub origin: Origin,
+    /// The address at which it was used, if it records one.
+    pub address: Option<Location>,
+    /// The members that it has known, and any others that its restore waits for.
+    pub members: BTreeSet<Location>,
 }
 
 impl DirectoryClaim {
@@ -67,17 +71,20 @@ impl DirectoryClaim {
             Some(provenance) => Some(&provenance.address),
             None => saved.and_then(|saved| Some(&saved.processes.last()?.location)),
         };
-        let claim = DirectoryClaim {
-            id: directory.provenance().map_or_else(new_id, |it| it.node),
-            began: Instant::now(),
+        let former = Former {
             network: state.map(|it| it.network.clone()).unwrap_or_default(),
-            path: directory.path().to_owned(),
             origin: directory.origin(),
-            former_address: former_address.cloned(),
-            former_members: members.map(|member| member.location.clone()).collect(),
+            address: former_address.cloned(),
+            members: members.map(|member| member.location.clone()).collect(),
         };
+        let id = directory.provenance().map_or_else(new_id, |it| it.node);
+        let claim = DirectoryClaim::of(id, directory.path(), former);
         directory.set_provenance(claim.id, node.location().clone());
         claim
+    }
+
+    pub fn of(id: u64, path: &Path, former: Former) -> DirectoryClaim {
+        DirectoryClaim { id, began: Instant::now(), path: path.into(), former }
     }
 
     /// Returns the node id, as the reply to `stats` has it.
@@ -99,28 +106,28 @@ impl DirectoryClaim {
     /// break one of the two rules, or if the cluster speaks another protocol.
     pub fn check(
         &self,
-        view: &View,
+        node: &Node,
         peers: &[Location],
         is_forced: bool,
+        check_store_of: impl Fn(&Location) -> Result<(), Error> + Sync,
     ) -> Result<BTreeSet<Location>, Error> {
-        let node = &view.node;
         let (named, _) = node.resolve_peers(peers);
         // A backup that is opened as a separate cluster must not look for its former members.
         let mut remembered = BTreeSet::new();
-        if self.origin != Origin::OtherCluster {
-            remembered.clone_from(&self.former_members);
-            remembered.extend(self.former_address.clone());
+        if self.former.origin != Origin::OtherCluster {
+            remembered.clone_from(&self.former.members);
+            remembered.extend(self.former.address.clone());
         }
         let addresses = remembered.iter().chain(&named).cloned().collect();
-        let mut answers = survey(node, &self.network, &addresses);
+        let mut answers = survey(node, &self.former.network, &addresses);
         for answer in answers.iter().filter(|it| named.contains(&it.address)) {
             if let Err(e) = self.check_cluster(answer) {
                 // The call stops a peer that has founded a second store.
-                let _ = view.check_store_of(&answer.address);
+                let _ = check_store_of(&answer.address);
                 return Err(e);
             }
         }
-        answers.retain(|answer| *answer.gossip.network == self.network);
+        answers.retain(|answer| *answer.gossip.network == self.former.network);
         check_protocols(node, &answers)?;
         let is_twin = |answer: &&Answer| answer.stats.as_ref().is_some_and(|it| self.is_in(it));
         // Mutation: `answers.iter().find(is_twin)` → `answers.iter().find(is_twin).filter(|_| false)`
@@ -129,12 +136,12 @@ impl DirectoryClaim {
             return Err(self.already_runs_at(&twin.gossip.sender));
         }
         let checks = parallel_map(&answers, PARALLEL, |answer| {
-            // Mutation: `view.check_store_of(&answer.address)` → `Ok(())` fails `intact_disks_refuse`.
-            view.check_store_of(&answer.address)
+            // Mutation: `check_store_of(&answer.address)` → `Ok(())` fails `intact_disks_refuse`.
+            check_store_of(&answer.address)
         });
         checks.into_iter().collect::<Result<(), Error>>()?;
         if !self.is_displaced_copy(node.location(), &answers) {
-            return Ok(&remembered & &self.former_members);
+            return Ok(&remembered & &self.former.members);
         }
         let former: Vec<&Answer> = answers
             .iter()
@@ -164,7 +171,7 @@ impl DirectoryClaim {
     /// Checks that a peer does not belong to another cluster. Joining that cluster would remove the
     /// directory's keys, because that cluster does not have them.
     fn check_cluster(&self, answer: &Answer) -> Result<(), Error> {
-        let (own, peer, found) = (&self.network, &answer.address, &*answer.gossip.network);
+        let (own, peer, found) = (&self.former.network, &answer.address, &*answer.gossip.network);
         // The slash introduces the cluster's id. A name without an id does not identify a cluster.
         if found.contains('/') && found != own {
             return Err(Error::Data(format!(
@@ -181,7 +188,7 @@ impl DirectoryClaim {
     /// Returns true if the directory is a copy that has not simply taken the place of its original. `own` is
     /// the address of this process, and `answers` are from the running members.
     fn is_displaced_copy(&self, own: &Location, answers: &[Answer]) -> bool {
-        match (self.origin, &self.former_address) {
+        match (self.former.origin, &self.former.address) {
             (Origin::Original | Origin::OtherCluster, _) => false,
             (Origin::CopyBesideOriginal, _) => true,
             (Origin::Copy, Some(former)) => former != own,
@@ -189,40 +196,40 @@ impl DirectoryClaim {
             // that is neither this one nor a remembered member, that node may be the original.
             (Origin::Copy, None) => {
                 let mut known = answers.iter().flat_map(|answer| &answer.gossip.members);
-                known.any(|it| it.location != *own && !self.former_members.contains(&it.location))
+                known.any(|it| it.location != *own && !self.former.members.contains(&it.location))
             }
         }
     }
 
-    /// Asks each new member for its node id until the store stops. Makes this node leave if an older process
-    /// has the same id.
-    pub fn watch_members(&self, view: &View, peers: &Peers) {
+    /// Asks each new member for its node id until the store stops. Fails if an older process has the same id, and
+    /// this node must then leave.
+    pub fn watch_members(&self, node: &Node, stopped: &Shutdown, stats_of: impl Fn(&Location) -> Option<NodeStats> + Sync) -> Result<(), Error> {
         let mut asked: BTreeSet<ProcessId> = BTreeSet::new();
-        while !view.is_stopped() {
+        while !stopped.is_requested() {
             let mut members: Vec<ProcessId> =
-                view.node.snapshot().live.iter().map(Into::into).collect();
+                node.snapshot().live.iter().map(Into::into).collect();
             asked.retain(|member| members.contains(member));
             members.retain(|member| {
-                let is_other = member.location != *view.node.location();
-                is_other && !asked.contains(member) && !view.node.is_doubted(&member.location)
+                let is_other = member.location != *node.location();
+                is_other && !asked.contains(member) && !node.is_doubted(&member.location)
             });
             // This age is taken before the calls, so each of two processes overestimates how much older the
             // other one is. However close their ages are, they cannot both stay.
             let age = self.age();
             let answers = parallel_map(&members, PARALLEL, |member| {
-                let stats = peers.ask(&member.location, |peer| peer.stats(false));
-                Some((member.clone(), stats.ok()?))
+                Some((member.clone(), stats_of(&member.location)?))
             });
             for (member, stats) in answers.into_iter().flatten() {
                 // Mutation: `stats.node_age >= Some(age)` → `stats.node_age >= Some(age) && false`
                 // fails `starts_behind_a_partition`.
                 if self.is_in(&stats) && stats.node_age >= Some(age) {
-                    return view.leave_because(self.already_runs_at(&member.location));
+                    return Err(self.already_runs_at(&member.location));
                 }
                 asked.insert(member);
             }
-            view.rest(WATCH_INTERVAL);
+            stopped.wait_for(WATCH_INTERVAL);
         }
+        Ok(())
     }
 
     /// Returns true if `stats` come from a process that claims to be the same node.
@@ -240,7 +247,7 @@ impl DirectoryClaim {
     }
 
     fn needs_decision(&self, member: &str) -> Error {
-        let network = &self.network;
+        let network = &self.former.network;
         Error::Usage(format!(
             "the data directory {} is a copy of a node's directory, and a copy joins the cluster {network} \
              only if -h names a member. To open a backup as a separate cluster, use --restore-as NAME. To \

@@ -1,47 +1,44 @@
 //! `LogStore`: assembles the parts of a node whose store runs on the log, and starts and ends them.
 
-use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use log::{info, warn};
+use log::debug;
 
 use super::consensus::layout::Offer;
-use super::consensus::{Agreement, Consensus, LeaseStatus, PromiseFile};
+use super::consensus::{Agreement, Consensus, LeaseStatus};
 use super::CacheKeys;
 use super::client_reads::lister::Lister;
 use super::container::{Container, gauge};
 use super::keys::{self, Keys, Watches};
 use super::large_values::uploads::Uploads;
 use super::traffic::Traffic;
-use super::local::{Checkpoint, Disk, Local};
+use super::local::{Local, NodeRecord};
+use super::directory_claim::DirectoryClaim;
+use super::stored::Stored;
 use super::log::Log;
 use super::members::Members;
 use super::moves::{self, Progress};
 use super::storage::memory::MemoryBudget;
-use super::table::Table;
+use super::table::{Count, Table};
+use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::databases::DATABASES;
+use crate::sys::Instant;
 use super::work_memory::WorkMemory;
 use crate::base::error::Error;
 use crate::base::location::Location;
-use crate::base::plural::counted;
 use crate::node::Node;
 use crate::protocol::PROTOCOL;
 use crate::protocol::limits::{MAX_COLLECTION, StoreLimits};
 use crate::protocol::placement::ProcessId;
-use crate::protocol::ranges::Ranges;
 use crate::protocol::versions::written_at;
-use crate::sys::Instant;
 
-/// How often a leaving node looks whether the others have its keys.
-const POLL: Duration = Duration::from_millis(10);
+/// How often a node looks for another store, and for changes of its record.
+const UPKEEP: Duration = Duration::from_millis(500);
 
-/// A leaving node gives up when it has had no majority for this long.
-const ALONE_TIME: Duration = Duration::from_secs(5);
-
-/// It also gives up when nobody has copied from it for this long.
-const IDLE_TIME: Duration = Duration::from_mins(10);
+/// The pause after a holder has not answered.
+const RETRY: Duration = Duration::from_millis(50);
 
 pub(crate) struct Settings {
     /// `--replicas`.
@@ -60,44 +57,6 @@ pub(crate) struct Settings {
     pub is_forced: bool,
 }
 
-/// What a node has found in its data directory. The default describes a node without one.
-#[derive(Default)]
-pub(crate) struct Stored {
-    table: Table,
-    end: Checkpoint,
-    directory: Option<(Disk, PromiseFile)>,
-}
-
-impl Stored {
-    /// Reads a data directory, or creates it. Blocks.
-    ///
-    /// # Errors
-    /// Fails if the directory is in use, holds other files, or is damaged.
-    pub fn open(path: &Path) -> Result<Stored, Error> {
-        let (table, began) = (Table::default(), Instant::now());
-        let (disk, end) = Disk::open(path, &table)?;
-        let stored = Stored { table, end, directory: Some((disk, PromiseFile::open(path)?)) };
-        if let Some(network) = stored.network() {
-            let (keys, took) = (counted(stored.table.keys(), "key"), began.elapsed().as_secs_f64());
-            info!("loaded {keys} of the cluster {network} from {} in {took:.2} s", path.display());
-        }
-        Ok(stored)
-    }
-
-    /// Returns the name of the node's cluster, if it has been in one.
-    pub fn network(&self) -> Option<&str> {
-        let (network, configuration) = self.directory.as_ref()?.1.cluster()?;
-        (!configuration.is_dormant()).then_some(network)
-    }
-
-    /// Returns the addresses of the nodes that it has known there.
-    pub fn former_members(&self) -> BTreeSet<Location> {
-        let cluster = self.directory.iter().filter_map(|(_, file)| file.cluster());
-        let nodes = cluster.flat_map(|(_, configuration)| configuration.known());
-        nodes.map(|it| it.node.location.clone()).collect()
-    }
-}
-
 /// Cloning is cheap, and all clones share one store.
 #[derive(Clone)]
 pub(crate) struct LogStore {
@@ -113,22 +72,28 @@ pub(crate) struct LogStore {
     pub(super) lister: Arc<Lister<Keys>>,
     pub(super) uploads: Arc<Uploads>,
     pub(super) traffic: Arc<Traffic>,
+    pub(super) claim: Option<Arc<DirectoryClaim>>,
+    record: Arc<NodeRecord>,
     cache: Arc<CacheKeys>,
     founders: usize,
 }
 
 impl LogStore {
-    pub fn new(node: Node, settings: Settings, stored: Stored) -> LogStore {
+    pub fn new(node: Node, settings: Settings, mut stored: Stored) -> LogStore {
         node.require_proof();
         node.set_protocol(PROTOCOL);
         let is_returning = stored.network().is_some() || stored.end.standing.epoch.is_some();
         if is_returning {
             node.set_returning();
-            node.resume_time(written_at(stored.end.version), 0);
+            node.resume_time(written_at(stored.end.version), stored.record.skew);
         } else if settings.founders > 1 {
             node.defer_founding();
         }
-        let (agreement, (disk, promises)) = (Arc::new(Agreement::for_log()), stored.directory.unzip());
+        if let Some(list) = stored.record.trust.as_deref() {
+            node.trust().adopt(list.clone(), &list.origin);
+        }
+        let claim = stored.claim(&node).map(Arc::new);
+        let (agreement, (disk, promises)) = (Arc::new(Agreement::for_log()), stored.files.unzip());
         let table = (stored.table, stored.end.committed);
         let local = Local::new(node.clone(), agreement.clone(), settings.limits, table);
         if let Some(container) = settings.container {
@@ -136,7 +101,7 @@ impl LogStore {
         }
         let own = (node.clone(), agreement.clone(), Offer { replicas: settings.replicas, ..Offer::default() });
         let log = Log::new(own, local, (disk, stored.end), keys::run);
-        let members = Members::new(node.clone(), log.clone(), agreement.clone(), settings.cluster_size);
+        let members = Members::new(node.clone(), log.clone(), agreement.clone(), settings.cluster_size, stored.record.restored_in);
         let consensus = Consensus::new(node.clone(), agreement, members.clone(), log.stopped.clone());
         if let Some(file) = promises {
             consensus.use_file(file, settings.is_forced && is_returning);
@@ -151,6 +116,8 @@ impl LogStore {
             lister: Arc::new(Lister::new(keys.clone())),
             uploads: Arc::new(uploads),
             traffic: Arc::default(),
+            claim,
+            record: Arc::new(stored.record),
             cache: Arc::new(settings.cache),
             node,
             keys,
@@ -169,6 +136,8 @@ impl LogStore {
         if self.founders > 1 || (self.founders == 1 && is_first) {
             self.members.found_with(self.founders);
         }
+        self.spawn("upkeep", LogStore::keep_up);
+        self.spawn("claim", LogStore::watch_for_twin);
         self.spawn("mover", |store| moves::run(&store.log, &store.received));
         self.spawn("expiry", |store| keys::sweep(&store.log, || store.uploads.drop_idle()));
         if self.local().memory.limit().is_some() {
@@ -191,45 +160,42 @@ impl LogStore {
         (&self.local().memory, &self.local().table)
     }
 
-    /// Leaves the ring, and waits until other members hold this node's ranges. Blocks.
+    /// Checks that this node may return with its directory, and begins to look for `peers` and for its former members.
     ///
     /// # Errors
-    /// Fails if the node gives up while it may have the only copies of some keys.
-    pub fn leave(&self) -> Result<(), Error> {
-        self.node.leave();
-        self.watches.close();
-        let (began, mut served_at) = (Instant::now(), Instant::now());
-        while self.must_hand_over() && !self.log.stopped.wait_for(POLL) {
-            if self.members.wait().is_none() {
-                served_at = Instant::now();
-            }
-            let asked_at = self.log.holders.answers.last_copy().map_or(began, |at| at.max(began));
-            if served_at.elapsed() > ALONE_TIME || asked_at.elapsed() > IDLE_TIME {
-                return self.give_up_handoff();
-            }
-        }
-        Ok(())
+    /// Fails as [`DirectoryClaim::check`] does, or if this node would deny a member.
+    pub fn find_members(&self, peers: &[Location], is_forced: bool) -> Result<(), Error> {
+        let claim = self.claim.as_ref().expect("the node has a directory");
+        let mut seeds = claim.check(&self.node, peers, is_forced, |peer| self.check_store_of(peer))?;
+        seeds.extend(peers.iter().cloned());
+        seeds.remove(self.node.location());
+        let seeds = Vec::from_iter(seeds);
+        self.node.check_certificates(&seeds)?;
+        self.node.add_seeds(seeds).map_err(Error::Io)
     }
 
-    fn must_hand_over(&self) -> bool {
-        let (Some(status), Some(epoch)) = (self.members.agreement.lease_status(), self.local().epoch()) else {
-            return false;
-        };
-        let is_last = status.is_irreplaceable || status.configuration.placement().is_empty();
-        let is_leading = epoch.seat == Some(epoch.layout.leader);
-        (is_leading || !epoch.held.is_empty()) && !is_last && !self.node.is_out_of_service()
+    /// Makes the node leave if its directory is a copy of a running node's.
+    fn watch_for_twin(&self) {
+        let watch = |claim: &DirectoryClaim| claim.watch_members(&self.node, &self.log.stopped, |at| self.stats_of(at));
+        if let Some(Err(twin)) = self.claim.as_deref().map(watch) {
+            self.log.fail(twin);
+        }
     }
 
-    fn give_up_handoff(&self) -> Result<(), Error> {
-        let epoch = self.local().epoch().expect("the node has had ranges");
-        let others = epoch.layout.shares.iter().enumerate().filter(|(seat, _)| Some(*seat) != epoch.seat);
-        let elsewhere = Ranges::from_iter(others.map(|(_, share)| &share.held));
-        let message = format!("the handoff of {} is not complete", counted(self.local().table.keys(), "key"));
-        if elsewhere.covers(&epoch.held) {
-            warn!("{message}");
-            return Ok(());
+    /// Runs until the store stops.
+    fn keep_up(&self) {
+        let mut saved = None;
+        while !self.log.stopped.is_requested() {
+            let (trust, skew) = (self.node.trust().adopted(), self.node.host_skew());
+            let record = NodeRecord { trust, skew, ..NodeRecord::clone(&self.record) };
+            if let Some(disk) = self.log.disk.as_ref().filter(|_| saved.as_ref() != Some(&record)) {
+                // A full disk takes the record later.
+                let written = record.write(&disk.path).inspect_err(|e| debug!("cannot save the node's record: {e}"));
+                saved = written.ok().map(|()| record);
+            }
+            self.look_for_first_store();
+            self.log.stopped.wait_for(UPKEEP);
         }
-        Err(Error::Data(message))
     }
 
     /// Lets the other members go on without this node, and ends the threads.
@@ -255,6 +221,20 @@ impl LogStore {
         let (local, is_stopping) = (self.local(), self.node.endpoint().shutdown().is_requested());
         let is_member = local.epoch().is_some_and(|it| it.seat.is_some());
         is_member && local.check_serving().is_ok() && !is_stopping
+    }
+
+    /// Counts the keys of each database. If a holder does not answer, it asks again in the next epoch.
+    pub fn count_keys(&self, deadline: Instant) -> Result<[Count; DATABASES], StoreError> {
+        let local = self.local();
+        loop {
+            local.check_serving()?;
+            local.wait_until_applied(local.read().arrived, deadline)?;
+            let epoch = local.epoch().ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
+            let counts = self.log.holders.count((&epoch, local.applied()));
+            if counts.is_ok() || !epoch.closed.is_empty() || Instant::now() > deadline || self.log.stopped.wait_for(RETRY) {
+                return counts;
+            }
+        }
     }
 
     /// Returns the number of values that have been evicted at this node's request, or None if no keys are a cache.

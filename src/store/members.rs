@@ -12,6 +12,7 @@ use super::consensus::{Agreement, Host, LeaseStatus, LocalView};
 use super::log::Log;
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::plural::counted;
 use crate::base::refusal::RefusalKind;
 use crate::membership::Status;
 use crate::node::Node;
@@ -25,6 +26,8 @@ const MAX_DECLARED: usize = 1_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Wait {
     OutOfService,
+    /// See [`rivals`](super::rivals).
+    SecondStore,
     /// Only this many of the nodes that must found the store together have met.
     Founders { met: usize, needed: usize },
     /// A majority needs some of these voters.
@@ -37,8 +40,18 @@ impl fmt::Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (reason, members) = match self {
             Wait::OutOfService => return f.write_str("this node is out of service"),
+            Wait::SecondStore => {
+                return f.write_str(
+                    "this node belongs to a second store, which was founded while the first one was out of reach, and \
+                     has stopped serving; save its keys with storedump --local, stop it, move its data directory \
+                     aside if it has one, and start it with -h and a member of the first store",
+                );
+            }
             Wait::Founders { met, needed } => {
-                return write!(f, "the store has {met} of the {needed} nodes that must found it together");
+                let missing = counted(needed - met, "more node");
+                return write!(f, 
+"the store has {met} of the {needed} nodes in its list of peers or --cluster-size; start {missing} \
+                     with the same peers");
             }
             Wait::Majority(members) => ("this node cannot reach a majority of the members", members),
             Wait::Holders(members) => ("all replicas of some keys are out of reach", members),
@@ -58,6 +71,7 @@ struct State {
     /// The processes that an operator has declared gone.
     declared: Vec<ProcessId>,
     wait: Option<Wait>,
+    is_second_store: bool,
 }
 
 pub(crate) struct Members {
@@ -66,14 +80,16 @@ pub(crate) struct Members {
     pub agreement: Arc<Agreement>,
     /// This node's `--cluster-size`, or 0.
     pub cluster_size: usize,
+    /// The epoch in which the directory was taken out of its cluster, if it was.
+    restored_in: Option<u64>,
     /// The lock is held only to read or change the fields, and to publish the wait.
     state: Mutex<State>,
 }
 
 impl Members {
-    pub fn new(node: Node, log: Arc<Log>, agreement: Arc<Agreement>, cluster_size: usize) -> Arc<Members> {
+    pub fn new(node: Node, log: Arc<Log>, agreement: Arc<Agreement>, cluster_size: usize, restored_in: Option<u64>) -> Arc<Members> {
         let state = Mutex::default();
-        Arc::new(Members { node, log, agreement, cluster_size, state })
+        Arc::new(Members { node, log, agreement, cluster_size, restored_in, state })
     }
 
     /// Lets this node found a store, as soon as this many empty nodes have met.
@@ -81,10 +97,21 @@ impl Members {
         self.state.lock().founders = Some(count);
     }
 
+    pub fn is_second_store(&self) -> bool {
+        self.state.lock().is_second_store
+    }
+
+    pub fn stop_as_second_store(&self) {
+        self.state.lock().is_second_store = true;
+        self.publish_wait();
+    }
+
     /// Returns why this node refuses requests, if it does. The status and the errors both show this answer.
     pub fn wait(&self) -> Option<Wait> {
         if self.node.is_out_of_service() {
             return Some(Wait::OutOfService);
+        } else if self.is_second_store() {
+            return Some(Wait::SecondStore);
         }
         let Some(status) = self.agreement.lease_status() else {
             let (met, needed) = (self.node.ring().len(), self.state.lock().founders?);
@@ -178,6 +205,12 @@ impl Host for Members {
 
     fn is_rival(&self, _: &Location) -> bool {
         false
+    }
+
+    /// The configuration of a restored backup still has the addresses of the original cluster.
+    fn may_call(&self, peer: &Location) -> bool {
+        let epoch = || self.agreement.lease_status().map(|it| it.configuration.id.epoch);
+        self.restored_in.is_none() || epoch() > self.restored_in || self.node.ring().contains(peer)
     }
 
     fn declare_gone(&self, location: &Location) -> bool {

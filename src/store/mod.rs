@@ -84,6 +84,7 @@ mod directory_claim;
 pub(crate) mod durable;
 mod eviction;
 pub(crate) mod holders;
+mod handoff;
 mod intents;
 mod keys;
 mod large_values;
@@ -103,7 +104,9 @@ mod replica_reads;
 pub(crate) mod replicated_write;
 pub(crate) mod replication;
 mod restart;
+mod rivals;
 mod state_file;
+pub(crate) mod stored;
 mod storage;
 #[allow(clippy::module_inception)]
 pub mod store;

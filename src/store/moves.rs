@@ -20,7 +20,7 @@ use super::log::{Chore, Log};
 use super::table::{BUCKETS, STRIPES};
 use crate::base::location::Location;
 use crate::base::plural::counted;
-use crate::base::refusal::StoreError;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::{Assembly, Attachment, Link};
 use crate::protocol::ranges::Ranges;
 use crate::protocol::stripes::points_of;
@@ -146,6 +146,10 @@ impl Mover<'_> {
     fn copy_rows(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
         let (mut cursor, mut last) = (None, 0);
         loop {
+            // The copy is done only when a snapshot has it.
+            if let Some(reason) = self.log.disk.as_ref().and_then(|it| it.full(&self.log.local)) {
+                return Err(RefusalKind::OutOfSpace.because(reason));
+            }
             let count = self.log.local.copy_page(self.epoch, ranges, |applied| {
                 let topic = Topic::Rows { ranges: ranges.clone(), after: cursor.take() };
                 let Answer::Rows { rows, next, until } = self.ask(applied, holder, topic)? else {

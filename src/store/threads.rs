@@ -17,6 +17,7 @@ use super::store::Store;
 use super::traffic::Traffic;
 use super::writing::expiry::ExpiryScan;
 use crate::base::error::Error;
+use crate::diststore::TStoreSyncClient;
 use crate::protocol::placement::ProcessId;
 use crate::sys::{Instant, Mutex, thread};
 
@@ -50,7 +51,9 @@ const THREADS: [(&str, Run); 10] = [
     ("consensus", |store| store.consensus.run()),
     ("identity", |store| {
         if let Some(claim) = store.restart.claim() {
-            claim.watch_members(&store.view, &store.peers);
+            let (view, stats_of) = (&store.view, |at: &_| store.peers.ask(at, |peer| peer.stats(false)).ok());
+            let watched = claim.watch_members(&view.node, &view.stopped, stats_of);
+            watched.unwrap_or_else(|e| view.leave_because(e));
         }
     }),
 ];

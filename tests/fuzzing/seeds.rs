@@ -178,7 +178,7 @@ fn report() -> Report {
         let (stamp, members) = (Stamp::new(1, epoch, 9901), vec![member(9901), member(9902)]);
         Configuration {
             tie_breaker: Some(member(9903)),
-            ..Configuration::new(stamp, members, vec![member(9903)], None, None, None, None)
+            ..Configuration::new(stamp, members, vec![member(9903)], None, None, None, None, None)
         }
     };
     let ballot = || Ballot::new(2, 9901);
@@ -200,6 +200,7 @@ fn report() -> Report {
         served: Some(vec![process(9901)]),
         grants: Some(true),
         is_resting: Some(false),
+        claim: None,
         relayed: Some(Relayed::new(vec![9902], 100, 500)),
         grants_covered: Some(true),
         is_out_of_service: Some(false),

@@ -28,6 +28,7 @@ use crate::redis::execution::pipeline::{Handled, Pipeline};
 use crate::redis::execution::task::KeyTask;
 use crate::redis::execution::transaction::Transaction;
 use crate::redis::execution::updater::Updater;
+use crate::redis::sentinel::Port;
 use crate::redis::state::client::Client;
 use crate::redis::state::clients::Backlog;
 use crate::redis::wire::input::Input;
@@ -79,6 +80,7 @@ impl Session {
     /// Creates a session whose requests and transactions may have up to `max_message` bytes.
     pub fn new(client: Client, updater: Option<Arc<Updater>>, max_message: usize) -> Session {
         let log = client.service.store.log().map(|store| &store.log);
+        let log = log.filter(|_| client.service.kind == Port::Data);
         Session {
             forwarder: log.map(|log| Box::new(Forwarder::new(log, &client))),
             client,

@@ -102,7 +102,10 @@ impl Catalog for TableCatalog<'_> {
             entry.map(|it| Duration::from_millis((self.draft.time - written_at(it.version)) as u64))
         };
         Ok(match time {
-            Some(time) if !self.flushed.get().has_key(key.bytes) => Reply::Integer(time.as_secs() as i64),
+            Some(mut time) if !self.flushed.get().has_key(key.bytes) => {
+                self.draft.add_reads(key, &mut time);
+                Reply::Integer(time.as_secs() as i64)
+            }
             _ => Reply::Nil,
         })
     }

@@ -15,6 +15,7 @@ use crate::redis::commands::definition::{Caller, Command, Context, Handler, decl
 use crate::redis::commands::key_state::Undo;
 use crate::redis::commands::{pubsub, table};
 use crate::redis::pubsub::names::Kind;
+use crate::redis::sentinel::is_event;
 use crate::redis::state::client::Client;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, Resp, TOO_MUCH_DATA, count};
 use crate::sys::Instant;
@@ -147,6 +148,10 @@ fn run_on_each(
 /// Adds a message for the members that have receivers, and returns the number of those receivers.
 fn publish(workspace: &mut Workspace<'_>, kind: Kind, arguments: &[&[u8]]) -> Outcome {
     pubsub::check_publication(workspace.service, kind, arguments)?;
+    // A forged event could send other users' clients, and their passwords, to any address.
+    if is_event(arguments[0]) && workspace.has_sentinels() {
+        return Ok(count(0));
+    }
     let (name, payload) = (&kind.name(arguments[0]), arguments[1]);
     let (members, receivers) = workspace.service.directory.audience(name);
     for member in members {

@@ -133,6 +133,13 @@ impl Port for LogPort {
         }
     }
 
+    fn on_gap(&self) {
+        let (service, clients) = (&self.service, self.service.clients.open());
+        service.hub.disconnect_all();
+        let waiters = clients.iter().filter(|it| service.blocked.abandon(it.id));
+        waiters.for_each(|it| it.closer.cut_off());
+    }
+
     fn greeting(&self) -> Body {
         Greeting::of(&self.service)
     }

@@ -188,6 +188,11 @@ impl<'a> Workspace<'a> {
         Ok(())
     }
 
+    /// Returns true if any member is a Sentinel.
+    pub fn has_sentinels(&self) -> bool {
+        self.draft().epoch().layout.offers.iter().any(|it| it.sentinel.is_some())
+    }
+
     /// Returns the databases that have been emptied.
     pub fn flushed(&self) -> Databases {
         self.flushed

@@ -44,6 +44,11 @@ impl BlockedClients {
         }
     }
 
+    /// Returns true if the leader keeps a command of this client. The next leader will not be told about it.
+    pub fn abandon(&self, client: i64) -> bool {
+        self.0.lock().get_mut(&client).is_some_and(|it| it.registration.take().is_some())
+    }
+
     pub fn registrations(&self) -> Vec<Vec<u8>> {
         self.0.lock().values().filter_map(|it| it.registration.clone()).collect()
     }

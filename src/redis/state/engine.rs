@@ -1,6 +1,6 @@
 //! `Engine`: the store behind the port, which replicates either each key by itself or all writes in one log.
 
-use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::refusal::StoreError;
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::max_stored;
@@ -152,11 +152,7 @@ impl Engine {
         match self {
             Engine::PerKey(store) => store.count_keys(deadline),
             Engine::Log(store) => {
-                let local = store.local();
-                local.check_serving()?;
-                local.wait_until_applied(local.read().arrived, deadline)?;
-                let epoch = local.epoch().ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
-                let mut counts = store.log.holders.count((&epoch, local.applied()))?;
+                let mut counts = store.count_keys(deadline)?;
                 for count in &mut counts {
                     count.expiries += i128::from(store.node.date_of(0)) * i128::from(count.expiring);
                 }

@@ -69,6 +69,10 @@ pub trait Host: Send + Sync {
     fn check_store_of(&self, peer: &Location) -> Result<(), Error>;
     /// Returns true if `peer` may run a store that was founded apart from this node's. May block for one call.
     fn is_rival(&self, peer: &Location) -> bool;
+    /// Returns false if this node must stay away from `peer`.
+    fn may_call(&self, _peer: &Location) -> bool {
+        true
+    }
     /// Records that the unreachable member at `location` will never return. Returns false if there is none.
     fn declare_gone(&self, location: &Location) -> bool;
     /// Called after the configuration, the list of awaited members or the state of a barrier has changed.
@@ -365,7 +369,9 @@ impl Consensus {
             if self.node.is_doubted(to) && !self.node.is_overloaded() {
                 self.calls.close_all(to);
             }
-            self.exchange(to);
+            if self.host.may_call(to) {
+                self.exchange(to);
+            }
             state = self.state.lock();
             let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
             let can_wait = |state: &mut State| self.can_wait(state, to);

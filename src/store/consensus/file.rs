@@ -99,6 +99,11 @@ impl PromiseFile {
         self.saved = None;
     }
 
+    /// Saves the promises as those of the cluster named `network`.
+    pub(crate) fn move_to(&mut self, network: &str) -> Result<(), Error> {
+        self.saved.clone().map_or(Ok(()), |(promises, _)| self.save(promises, network))
+    }
+
     /// Makes `promises` durable, which blocks for two syncs. Does nothing if they are already saved.
     pub(super) fn save(&mut self, promises: Promises, network: &str) -> Result<(), Error> {
         if self.promises(network) != Some(&promises) {

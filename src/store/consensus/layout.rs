@@ -101,13 +101,15 @@ pub struct Claim {
     pub offer: Offer,
 }
 
-/// What a node was started with.
+/// What a node can do for the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Offer {
     /// Its `--replicas`.
     pub replicas: Option<usize>,
     /// Only a node with a Redis port can run Redis commands.
     pub has_redis: bool,
+    /// True if it reaches some member only through a third one. A leader needs a link to each.
+    pub has_cut_link: bool,
     /// What its Sentinel tells the others about itself, if it has one.
     pub sentinel: Option<String>,
 }

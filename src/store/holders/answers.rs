@@ -105,6 +105,9 @@ impl Answers {
             Topic::Keys(ranges, listing) => Answer::Keys(self.keys(&ranges, &listing)),
             Topic::Counts(None) => Answer::Counts(self.local.table.census(&epoch.placement, &epoch.me).into()),
             Topic::Counts(Some(ranges)) => Answer::Counts(self.counts(&ranges)),
+            Topic::IdleTimes(keys) => {
+                Answer::IdleTimes(keys.iter().map(|key| self.local.table.time_since_read(Key::new(key))).collect())
+            }
             Topic::Tail(_) => unreachable!("the log has the tail"),
         })
     }
@@ -206,7 +209,7 @@ impl Topic {
             Topic::Digests { ranges, .. } | Topic::Rows { ranges, .. } => Some(ranges),
             Topic::Tail(ranges) | Topic::Keys(ranges, _) => Some(ranges),
             Topic::Counts(ranges) => ranges.as_ref(),
-            Topic::Entries(_) | Topic::Piece(..) | Topic::Chunk(..) => None,
+            Topic::Entries(_) | Topic::Piece(..) | Topic::Chunk(..) | Topic::IdleTimes(_) => None,
         }
     }
 }

@@ -13,6 +13,7 @@ mod answers;
 mod question;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 
@@ -55,7 +56,7 @@ impl Holders {
     pub fn new(node: Node, local: Arc<Local>) -> Arc<Holders> {
         Arc::new(Holders {
             answers: Answers::new(local),
-            calls: Pool::new(node.member_dialer(), StoreSyncClient::new, PAGE_TIMEOUTS),
+            calls: Pool::new(node.member_dialer().for_slow_links(), StoreSyncClient::new, PAGE_TIMEOUTS),
             node,
         })
     }
@@ -104,6 +105,22 @@ impl Holders {
             answer = answer.or_else(|_| self.ask((&epoch, local.applied()), epoch.location(seat), topic()));
         }
         answer
+    }
+
+    /// Lowers the idle time of each key to the shortest that another holder reports. A silent holder is ignored.
+    pub fn add_reads(&self, epoch: &Epoch, keys: &mut [(Key<'_>, &mut Duration)]) {
+        for seat in epoch.seats_from_own().skip(1) {
+            let held = &epoch.layout.shares[seat].held;
+            let keys = Vec::from_iter(keys.iter_mut().filter(|(key, _)| held.contains(key.point)));
+            let names = Vec::from_iter(keys.iter().map(|(key, _)| ByteBuf::from(key.bytes)));
+            if !names.is_empty()
+                && let Ok(Answer::IdleTimes(times)) = self.ask((epoch, 0), epoch.location(seat), Topic::IdleTimes(names))
+            {
+                for ((_, idle), time) in keys.into_iter().zip(times) {
+                    **idle = time.unwrap_or(Duration::MAX).min(**idle);
+                }
+            }
+        }
     }
 
     /// Returns a page of the keys of the whole store. This node must have applied the frame of `at`.

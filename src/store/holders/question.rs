@@ -1,5 +1,7 @@
 //! What one node asks a holder, and the answers.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -37,6 +39,8 @@ pub(crate) enum Topic {
     Keys(Ranges, Listing),
     /// The numbers of keys in these ranges, or else of those for which the holder is the first replica.
     Counts(Option<Ranges>),
+    /// For each key, the time since the holder has last read it, if it has.
+    IdleTimes(Vec<ByteBuf>),
 }
 
 /// Asks for up to `limit` keys with a prefix, beginning with `first`.
@@ -67,6 +71,7 @@ pub(crate) enum Answer {
     Bytes(ByteBuf),
     Keys(KeyPage),
     Counts(Vec<Count>),
+    IdleTimes(Vec<Option<Duration>>),
 }
 
 /// An entry that has a value. Of a large value it has only the link.

@@ -1,12 +1,13 @@
 //! Evicts the least recently used keys of a cache when this node nears its memory limit.
 //!
-//! A member only proposes victims, by the reads that it has served itself. The leader deletes those that have not been
+//! A member only proposes victims, by the reads that their holders have served. The leader deletes those that have not been
 //! written since.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::request::Request;
+use crate::protocol::placement::Key;
 use crate::store::CacheKeys;
 use crate::store::eviction::victims::Sample;
 use crate::store::log::{Language, Log};
@@ -43,6 +44,9 @@ pub(crate) fn evict(log: &Log, cache: &CacheKeys) {
                 break;
             }
         }
+        let candidates = sample.candidates.iter_mut();
+        let mut times = Vec::from_iter(candidates.map(|it| (Key { point: it.point, bytes: &it.key }, &mut it.idle)));
+        log.holders.add_reads(&epoch, &mut times);
         let victims = sample.into_victims().into_iter();
         let victims = Vec::from_iter(victims.map(|it| (it.key.to_vec().into(), it.version)));
         memory.set_can_evict(!victims.is_empty());

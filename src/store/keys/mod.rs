@@ -141,18 +141,19 @@ impl Keys {
         self.0.local.clock() + receipts::LIFE.as_millis() as i64 / 2
     }
 
-    fn check(&self, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        let mut total = 0;
-        for write in writes {
-            let value = write.change.value().unwrap_or_default();
-            let limits = &self.0.local.limits;
-            limits.check_sizes(write.key.len(), value.len())?;
-            check_key(write.key)?;
-            if Link::within(value).is_some() {
-                return Err(RefusalKind::Invalid.because("the value is a link without a content"));
-            }
-            total += value.len();
+    /// Fails if a write can never be made.
+    pub fn check_one(&self, write: &Write<'_>) -> Result<(), StoreError> {
+        let value = write.change.value().unwrap_or_default();
+        self.0.local.limits.check_sizes(write.key.len(), value.len())?;
+        if Link::within(value).is_some() {
+            return Err(RefusalKind::Invalid.because("the value is a link without a content"));
         }
+        check_key(write.key)
+    }
+
+    fn check(&self, writes: &[Write<'_>]) -> Result<(), StoreError> {
+        writes.iter().try_for_each(|write| self.check_one(write))?;
+        let total: usize = writes.iter().filter_map(|it| it.change.value()).map(<[u8]>::len).sum();
         if total > MAX_VALUE {
             return Err(RefusalKind::OverLimit.because(format!(
                 "the values in this call have {total} bytes in total, but at most {MAX_VALUE} are accepted; \

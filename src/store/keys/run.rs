@@ -116,6 +116,7 @@ fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth
     Growth {
         point: key.point,
         bytes: after.map_or(0, size) - before.map_or(0, size),
+        is_addition: after.is_some(),
     }
 }
 
@@ -147,10 +148,7 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance)
             Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
             Ok(None) => {
                 let written = write(draft, key, each, allowance);
-                // A full store must not be filled further by its refusals.
-                if !written.as_ref().is_err_and(|e| e.kind() == RefusalKind::OutOfSpace) {
-                    receipts.add(attempt, Receipt::Write(written.clone()));
-                }
+                receipts.add(attempt, Receipt::Write(written.clone()));
                 written
             }
             Err(error) => Err(error),

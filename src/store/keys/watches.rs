@@ -99,7 +99,7 @@ impl Watches {
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
         let _share = caller::address().map(|host| self.admission.admit_waiter(host)).transpose()?;
         let epoch = self.local().epoch();
-        let holder = epoch.as_ref().and_then(|it| Some((it, it.first_holder(Key::new(key).point)?)));
+        let holder = epoch.as_ref().and_then(|it| Some((it, it.first_holder(Key::new(key))?)));
         let Some((epoch, seat)) = holder.filter(|(epoch, seat)| Some(*seat) != epoch.seat && !is_forwarded) else {
             return self.queue_for_lock(key, waited, until);
         };

@@ -244,7 +244,7 @@ impl<C> Core<C> {
     /// Gives up all requests whose callers are waiting.
     pub fn give_up(&mut self) {
         let callers = self.member.origin.give_up_limited();
-        self.member.outputs.extend(callers.into_iter().map(Output::GiveUp));
+        self.member.outputs.extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
     }
 
     /// Returns the number of this node's requests that have no reply yet.

@@ -1,6 +1,7 @@
 //! `Draft`: the frame that the leader is making, and the keys as the requests so far have left them.
 
 use std::collections::{HashMap, VecDeque};
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
@@ -222,6 +223,11 @@ impl<'a> Draft<'a> {
     pub fn count(&self) -> Result<[Count; DATABASES], StoreError> {
         let at = (self.epoch(), self.frame.index - 1);
         self.foreign.holders.count(at).map_err(|e| self.foreign.fail(e))
+    }
+
+    /// Lowers the idle time of a key to the shortest that another holder reports.
+    pub fn add_reads(&self, key: Key<'_>, idle: &mut Duration) {
+        self.foreign.holders.add_reads(self.epoch(), &mut [(key, idle)]);
     }
 
     /// Sends a message to the Redis port of a member, when the frame commits.

@@ -81,6 +81,7 @@ enum Delivery {
     Skip(Index),
     CatchUp(Arc<Frame>),
     GiveUp(OnReply, Fate),
+    Gap,
 }
 
 struct State {
@@ -162,9 +163,7 @@ impl Log {
 
     /// Connects the node's Redis port. Call this before the node joins.
     pub fn attach(&self, port: Weak<dyn Port>, sentinel: Option<String>) {
-        let (_state, mut claim) = (self.state.lock(), Claim::clone(&self.claim()));
-        (claim.offer.has_redis, claim.offer.sentinel) = (true, sentinel);
-        self.claim.store(Arc::new(claim));
+        self.change_offer(|offer| (offer.has_redis, offer.sentinel) = (true, sentinel));
         self.port.get_or_init(|| port);
     }
 
@@ -324,6 +323,7 @@ impl Log {
                 self.node.set_disk_full(disk.full(&self.local).is_some());
             }
             self.report_room();
+            self.avoid_cut_links();
             for laggard in &self.laggards() {
                 self.node.request_review(laggard);
                 if tick % HEARTBEAT_TICKS == 0 {
@@ -408,6 +408,7 @@ impl Log {
                     None => state.core.on_checkpointed(),
                 },
                 Output::Commit(slice) => state.deliveries.push_back(Delivery::Commit(slice)),
+                Output::Gap => state.deliveries.push_back(Delivery::Gap),
                 Output::Skip(index) => state.deliveries.push_back(Delivery::Skip(index)),
                 Output::CatchUp(frame) => state.deliveries.push_back(Delivery::CatchUp(frame)),
                 Output::GiveUp((caller, fate)) => state.deliveries.push_back(Delivery::GiveUp(caller, fate)),
@@ -439,7 +440,7 @@ impl Log {
                 let epoch = state.epoch.clone().expect("a start has an epoch");
                 state.deliveries.push_back(Delivery::Start(epoch, start.emptied.clone()));
             }
-            Record::Commit(_) => (),
+            Record::Commit(_) | Record::Interval => (),
         }
         match &self.disk {
             Some(disk) => disk.append(record),
@@ -458,6 +459,7 @@ impl Log {
                     let greeting = self.port().map(|port| port.greeting());
                     self.step_in(&epoch, |state| state.core.greet(greeting));
                 }
+                Delivery::Gap => self.port().iter().for_each(|port| port.on_gap()),
                 Delivery::Skip(index) => self.local.skip_to(index),
                 Delivery::CatchUp(slice) => self.local.catch_up(&slice),
                 Delivery::GiveUp(on_reply, fate) => reply_alone(on_reply, Err(self.given_up(fate))),

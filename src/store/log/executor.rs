@@ -36,6 +36,9 @@ pub(crate) trait Port: Send + Sync {
     /// Takes a message from a frame that has committed. It must not block.
     fn receive(&self, message: &[u8]);
 
+    /// Disconnects the clients that wait for messages, because this node may miss some. It must not block.
+    fn on_gap(&self);
+
     /// Returns what the leader of a new epoch must know about this node's clients. It must not block.
     fn greeting(&self) -> Body;
 

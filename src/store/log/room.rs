@@ -30,6 +30,8 @@ pub(crate) struct Growth {
     pub point: u32,
     /// The bytes by which its row grows or shrinks.
     pub bytes: i64,
+    /// True unless it only removes something. A full disk takes nothing else.
+    pub is_addition: bool,
 }
 
 /// Says how far a write may go.
@@ -96,7 +98,7 @@ impl Rooms {
         let growth_at = |seat| changes_at(seat).map(|it| it.bytes).sum::<i64>();
         for (seat, room) in self.reports.iter().enumerate().filter(|_| allowance != Allowance::Unlimited) {
             if let Some(reason) = &room.full_disk
-                && growth_at(seat) > 0
+                && changes_at(seat).any(|it| it.is_addition)
                 && allowance == Allowance::Limit
             {
                 return Err(RefusalKind::OutOfSpace.because(reason.clone()));

@@ -126,10 +126,7 @@ impl LogStore {
         self.keys.write(vec![write])?.swap_remove(0)
     }
 
-    pub(super) fn write_each(
-        &self,
-        writes: Vec<Write<'_>>,
-    ) -> Result<Vec<wire::WriteResult>, StoreError> {
+    fn write_each(&self, writes: Vec<Write<'_>>) -> Result<Vec<wire::WriteResult>, StoreError> {
         // Clients send no writes to read the clock.
         if writes.is_empty() {
             return Ok(Vec::new());
@@ -138,18 +135,20 @@ impl LogStore {
     }
 
     /// Makes a client's writes if it may make all of them.
-    fn write_all(&self, writes: Vec<Write<'_>>) -> thrift::Result<Vec<wire::WriteResult>> {
+    fn write_all(&self, writes: Vec<Write<'_>>) -> Result<Vec<wire::WriteResult>, StoreError> {
         writes.iter().try_for_each(|it| check_write(it.key))?;
-        Ok(self.write_each(writes)?)
+        self.write_each(writes)
     }
 
-    /// Denies each write by itself, because a client combines the writes of unrelated threads in one call.
-    fn write_allowed(&self, mut writes: Vec<Write<'_>>) -> thrift::Result<wire::PrimaryReply> {
-        let mut denials = Vec::with_capacity(writes.len());
-        writes.retain(|write| denials.push_mut(check_attempt(write).err()).is_none());
+    /// Refuses each write by itself, because a client combines the writes of unrelated threads in one call.
+    pub(super) fn write_apart(&self, mut writes: Vec<Write<'_>>) -> Result<wire::PrimaryReply, StoreError> {
+        let mut refusals = Vec::with_capacity(writes.len());
+        let check = |write: &Write<'_>| check_attempt(write).and_then(|()| self.keys.check_one(write));
+        writes.retain(|write| refusals.push_mut(check(write).err()).is_none());
         let mut results = self.write_each(writes)?.into_iter();
-        let result = |denial: Option<StoreError>| denial.map(|it| result_of(Err(it))).or_else(|| results.next());
-        Ok(self.with_clock(denials.into_iter().map_while(result).collect()))
+        let result = |refusal: Option<StoreError>| refusal.map(|it| result_of(Err(it))).or_else(|| results.next());
+        let results: Vec<_> = refusals.into_iter().map_while(result).collect();
+        Ok(wire::PrimaryReply::new(results, self.node.time()))
     }
 
     fn decode_writes<'a>(&self, writes: &'a [wire::Write]) -> thrift::Result<Vec<Write<'a>>> {
@@ -161,16 +160,12 @@ impl LogStore {
     fn with_updates<T>(
         &self,
         updates: Vec<wire::Update>,
-        write: fn(&Self, Vec<Write<'_>>) -> thrift::Result<T>,
+        write: fn(&Self, Vec<Write<'_>>) -> Result<T, StoreError>,
     ) -> thrift::Result<T> {
         let updates: Result<Vec<_>, _> = updates.into_iter().map(from_update).collect();
         let (updates, latest) = (updates.map_err(invalid)?, self.keys.latest_deadline());
         let writes = updates.iter().map(|(write, update)| decode_write(write, *update, latest));
-        write(self, writes.collect::<Result<_, _>>()?)
-    }
-
-    pub(super) fn with_clock(&self, results: Vec<wire::WriteResult>) -> wire::PrimaryReply {
-        wire::PrimaryReply::new(results, self.node.time())
+        Ok(write(self, writes.collect::<Result<_, _>>()?)?)
     }
 }
 
@@ -235,7 +230,7 @@ impl StoreSyncHandler for LogStore {
         &self,
         writes: Vec<wire::Write>,
     ) -> thrift::Result<Vec<wire::WriteResult>> {
-        self.write_all(self.decode_writes(&writes)?)
+        Ok(self.write_all(self.decode_writes(&writes)?)?)
     }
 
     fn handle_update_many(
@@ -250,7 +245,7 @@ impl StoreSyncHandler for LogStore {
         writes: Vec<wire::Write>,
         _generation: i64,
     ) -> thrift::Result<wire::PrimaryReply> {
-        self.write_allowed(self.decode_writes(&writes)?)
+        Ok(self.write_apart(self.decode_writes(&writes)?)?)
     }
 
     fn handle_update_as_primary(
@@ -258,7 +253,7 @@ impl StoreSyncHandler for LogStore {
         updates: Vec<wire::Update>,
         _generation: i64,
     ) -> thrift::Result<wire::PrimaryReply> {
-        self.with_updates(updates, Self::write_allowed)
+        self.with_updates(updates, Self::write_apart)
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {

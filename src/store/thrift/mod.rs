@@ -36,6 +36,7 @@ use crate::service::http::Source;
 use log::info;
 use super::keys::Change;
 use super::consensus::Host;
+use super::cluster::survey::{check_protocols, survey};
 use super::local::Disk;
 use super::log_store::LogStore;
 use crate::base::error::Error;
@@ -99,6 +100,7 @@ impl LocatorHandler for LogStore {
         let Ok(stats) = self.node.dialer().call(StoreSyncClient::new, peer, |peer| peer.stats(false)) else {
             return Ok(());
         };
+        check_protocols(&self.node, &survey(&self.node, SERVICE, &[peer.clone()].into()))?;
         let (ours, theirs) = (self.log.claim().offer.replicas, stats.replicas.filter(|it| *it > 0).map(|it| it as usize));
         // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
         if stats.cluster_size > Some(1) && self.log.disk.is_none() {
@@ -129,7 +131,7 @@ impl LocatorHandler for LogStore {
     fn vitals(&self) -> Vitals {
         let space = self.log.disk.as_ref().map(|disk| disk.space(self.local()));
         Vitals {
-            sync_time: self.log.disk.as_ref().map_or(Duration::ZERO, Disk::sync_time),
+            sync_time: self.log.disk.as_ref().map_or(Duration::ZERO, Disk::measure_sync_time),
             is_transferring: self.received.load(Relaxed) > 0,
             has_spare_room: space.is_none_or(|(free, reserve)| free / 2 >= reserve),
         }
@@ -152,6 +154,7 @@ impl LocatorHandler for LogStore {
 
     fn cleanup(&self) {
         let handed_over = self.leave();
+        self.watches.close();
         // The commands in progress need the log for their results.
         if let Some(port) = self.node.endpoint().redis_server.get() {
             port.wait_for_connections();
@@ -234,7 +237,6 @@ impl LogStore {
     fn try_batch(&self, call: &[u8], reply: &mut Vec<u8>) -> Option<usize> {
         let mut reader = Reader::new(call);
         let batch = primary_call::read_call(&mut reader)?;
-        batch.writes.iter().try_for_each(|(key, ..)| may_write(key))?;
         let length = call.len() - reader.rest.len();
         let longest = batch.writes.iter().filter_map(|(_, value, _)| value.map(<[u8]>::len)).max();
         let memory = for_handler(length + batch.writes.len() * ELEMENT, longest.unwrap_or(0));
@@ -245,13 +247,8 @@ impl LogStore {
         let writes = batch.writes.iter().map(|(key, value, terms)| {
             on_terms(key, value.map_or(Change::Delete, Change::Put), terms, latest)
         });
-        match self.write_each(writes.collect()) {
-            Ok(results) => put_reply(
-                primary_call::METHOD,
-                batch.sequence,
-                &self.with_clock(results),
-                reply,
-            ),
+        match self.write_apart(writes.collect()) {
+            Ok(results) => put_reply(primary_call::METHOD, batch.sequence, &results, reply),
             Err(error) => {
                 put_reply_header(primary_call::METHOD, batch.sequence, reply);
                 put_refused(&error, reply);

@@ -72,7 +72,7 @@ impl LogStore {
         match &wait {
             Some(Wait::Majority(voters)) => silent.extend(voters.iter().cloned()),
             Some(Wait::Holders(holders)) => missing = holders,
-            Some(Wait::OutOfService | Wait::Founders { .. }) | None => (),
+            Some(Wait::OutOfService | Wait::SecondStore | Wait::Founders { .. }) | None => (),
         }
         silent.retain(|member| !faults.contains_key(member));
         let ages = ages.iter().filter(|(member, _)| silent.contains(member));
@@ -97,6 +97,11 @@ impl LogStore {
             is_making_room: Some(local.room(None).is_being_made()),
             evicted_keys: self.evicted().map(|count| count as i64),
             history: (count_primary && Traffic::is_sampled(node.endpoint())).then(|| self.traffic.history(&local.memory)),
+            node_id: self.claim.as_ref().map(|it| it.id()),
+            node_age: self.claim.as_ref().map(|it| it.age()),
+            is_second_store: Some(wait == Some(Wait::SecondStore)),
+            store_id: self.store_id(),
+            era: configuration.map(|it| it.id.era as i64),
             stalled_by: locations(&self.log.laggards()),
             waiting: wait.as_ref().filter(|it| **it != Wait::OutOfService).map(Wait::to_string),
             cluster_size: Some(configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32),

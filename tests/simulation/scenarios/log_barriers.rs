@@ -102,6 +102,10 @@ fn a_moving_log_stays_serializable_through_crashes_pauses_partitions_joins_and_l
                     sleep(up_to(200));
                     disturb(&mut cluster);
                 }
+                let deadline = now() + ms(30_000);
+                while ledger.done() <= 10 && now() < deadline {
+                    sleep(ms(100));
+                }
                 return is_over.store(true, Relaxed);
             }
             while !is_over.load(Relaxed) {

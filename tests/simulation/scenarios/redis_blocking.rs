@@ -82,7 +82,8 @@ fn a_push_at_any_node_wakes_a_waiter_at_any_other() {
                     "[\"f, \"y]]]]]",
                 ),
             ] {
-                let stream = block(waiter, wait);
+                log::info!("{wait}");
+let stream = block(waiter, wait);
                 for commands in push.split_inclusive("text|") {
                     let commands = Vec::from_iter(commands.split_terminator('|'));
                     Resp::new(&connect(pusher)).pipeline(&commands);

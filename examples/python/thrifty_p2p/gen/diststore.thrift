@@ -623,6 +623,10 @@ struct NodeStats {
     58: optional bool survives_alone,
     /** True if the node has stopped serving because it has founded a second store by mistake. */
     59: optional bool is_second_store,
+    /** Tells apart stores that have the same name. */
+    60: optional i64 store_id,
+    /** The era of the configuration. A store that was founded later has a higher one. */
+    61: optional i64 era,
 }
 
 /** What one node holds for a key. */

@@ -374,13 +374,19 @@ impl Session {
                 Ok(OK)
             }
             Handler::Subscribe(kind) => {
+                let is_shared = !self.subscribes_to_sentinel(command, arguments);
+                if is_shared {
+                    self.check_leader()?;
+                }
                 pubsub::subscribe(
                     &mut self.client,
                     &mut self.output,
                     (command.name, kind),
                     arguments,
                 )?;
-                self.tell_leader(&Step::Subscribe(kind, Words::of(arguments)));
+                if is_shared {
+                    self.tell_leader(&Step::Subscribe(kind, Words::of(arguments)));
+                }
                 return Ok(None);
             }
             Handler::Unsubscribe(kind) => {

@@ -51,9 +51,12 @@ impl Workspace<'_> {
         let is_delivery = |(slot, now): (&Slot, &Counted)| {
             now.entries_added.is_some() && now.entries_added == slot.counted.entries_added
         };
+        let is_addition = |(slot, now): &(&Slot, &Counted)| {
+            slot.state.exists() && (slot.state.kind().is_none() || now.bytes > slot.counted.bytes)
+        };
         let allowance = if !may_refuse {
             Allowance::Unlimited
-        } else if pairs().filter(|(slot, now)| now.bytes > slot.counted.bytes).all(is_delivery) {
+        } else if pairs().filter(is_addition).all(is_delivery) {
             Allowance::Reserve
         } else {
             Allowance::Limit
@@ -61,6 +64,7 @@ impl Workspace<'_> {
         let growth = |(slot, now): (&Slot, &Counted)| Growth {
             point: slot.point,
             bytes: now.bytes - slot.counted.bytes,
+            is_addition: is_addition(&(slot, now)),
         };
         self.draft().admit(&Vec::from_iter(pairs().map(growth)), allowance)?;
         for (position, now) in changed {

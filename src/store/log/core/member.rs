@@ -27,6 +27,8 @@ pub(in crate::store::log) enum Output<C> {
     /// Apply these effects of a frame that has committed already.
     CatchUp(Arc<Frame>),
     GiveUp((C, Fate)),
+    /// This node has missed frames, or may be missing them now.
+    Gap,
 }
 
 /// A slice to apply.
@@ -153,7 +155,7 @@ impl<C> Member<C> {
         // Mutation: `!(stays && is_current)` → `!(stays && is_current) && false` fails `at_every_step`.
         if !(stays && is_current) {
             let callers = self.origin.give_up_sent();
-            self.outputs.extend(callers.into_iter().map(Output::GiveUp));
+            self.outputs.extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
         }
         self.origin.recall();
         (self.committed, self.recorded) = (layout.cut, layout.cut);

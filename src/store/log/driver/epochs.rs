@@ -7,7 +7,7 @@ use crate::protocol::ranges::Ranges;
 use crate::store::consensus::LeaseStatus;
 use crate::store::consensus::barrier::{Obstacle, SealedCopy};
 use crate::store::consensus::configuration::ConfigurationId;
-use crate::store::consensus::layout::{Claim, Index, Stage};
+use crate::store::consensus::layout::{Claim, Offer, Index, Stage};
 use crate::store::local::{Checkpoint, Epoch, Room};
 use crate::store::log::core::Invitation;
 
@@ -24,6 +24,25 @@ impl Log {
     /// Returns what this node has, for its consensus. Never blocks.
     pub fn claim(&self) -> Arc<Claim> {
         self.claim.load_full()
+    }
+
+    pub(super) fn change_offer(&self, change: impl FnOnce(&mut Offer)) {
+        let (_state, mut claim) = (self.state.lock(), Claim::clone(&self.claim()));
+        change(&mut claim.offer);
+        self.claim.store(Arc::new(claim));
+    }
+
+    /// Ends the epoch if this node leads it, and one of its links has been cut since it was chosen.
+    pub(super) fn avoid_cut_links(&self) {
+        let has_cut_link = !self.node.cut_links().is_empty();
+        if has_cut_link != self.claim().offer.has_cut_link {
+            self.change_offer(|offer| offer.has_cut_link = has_cut_link);
+        }
+        if let Some(epoch) = self.local.epoch().filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
+            && !epoch.layout.offers[epoch.layout.leader].has_cut_link
+        {
+            self.step_in(&epoch, |state| state.core.seal());
+        }
     }
 
     /// Acts on the latest result of the consensus: begins its epoch, or seals the present one.

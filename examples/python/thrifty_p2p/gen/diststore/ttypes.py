@@ -1134,6 +1134,8 @@ class NodeStats(TBase):
      - unreached_voters: The voters that this node cannot reach, which includes those that have been stopped.
      - survives_alone: True if all voters run on this node's host without a data directory. The node then needs no majority.
      - is_second_store: True if the node has stopped serving because it has founded a second store by mistake.
+     - store_id: Tells apart stores that have the same name.
+     - era: The era of the configuration. A store that was founded later has a higher one.
 
     """
     thrift_spec = None
@@ -1186,10 +1188,12 @@ class NodeStats(TBase):
         'unreached_voters',
         'survives_alone',
         'is_second_store',
+        'store_id',
+        'era',
     )
 
 
-    def __init__(self, keys = None, primary_keys = None, bytes = None, replicas = None, phase = None, serving = None, keys_received = None, placement_id = None, server = None, silent = None, silent_for = None, superseded = None, cut_links = None, is_stopped = None, stops_on_split = None, program = None, missing = None, full_disk = None, out_of_service = None, fault = None, stalled_by = None, certificate_expires_at = None, tls_warnings = None, full_memory = None, node_id = None, node_age = None, outdated = None, side_keys = None, lacks_keys = None, evicted_keys = None, is_making_room = None, keeps_tombstones_for = None, users_digest = None, access_warnings = None, redis_refusals = None, redis = None, history = None, waiting = None, cluster_size = None, denials = None, size_warnings = None, queue_warnings = None, has_reserve = None, voters = None, unreached_voters = None, survives_alone = None, is_second_store = None,):
+    def __init__(self, keys = None, primary_keys = None, bytes = None, replicas = None, phase = None, serving = None, keys_received = None, placement_id = None, server = None, silent = None, silent_for = None, superseded = None, cut_links = None, is_stopped = None, stops_on_split = None, program = None, missing = None, full_disk = None, out_of_service = None, fault = None, stalled_by = None, certificate_expires_at = None, tls_warnings = None, full_memory = None, node_id = None, node_age = None, outdated = None, side_keys = None, lacks_keys = None, evicted_keys = None, is_making_room = None, keeps_tombstones_for = None, users_digest = None, access_warnings = None, redis_refusals = None, redis = None, history = None, waiting = None, cluster_size = None, denials = None, size_warnings = None, queue_warnings = None, has_reserve = None, voters = None, unreached_voters = None, survives_alone = None, is_second_store = None, store_id = None, era = None,):
         self.keys = keys
         self.primary_keys = primary_keys
         self.bytes = bytes
@@ -1237,6 +1241,8 @@ class NodeStats(TBase):
         self.unreached_voters = unreached_voters
         self.survives_alone = survives_alone
         self.is_second_store = is_second_store
+        self.store_id = store_id
+        self.era = era
 
 
 class HeldCopy(TBase):
@@ -2659,6 +2665,8 @@ NodeStats.thrift_spec = (
     (57, TType.LIST, 'unreached_voters', (TType.STRUCT, [thrifty_p2p.gen.locator.ttypes.Location, None], False), None, ),  # 57
     (58, TType.BOOL, 'survives_alone', None, None, ),  # 58
     (59, TType.BOOL, 'is_second_store', None, None, ),  # 59
+    (60, TType.I64, 'store_id', None, None, ),  # 60
+    (61, TType.I64, 'era', None, None, ),  # 61
 )
 all_structs.append(HeldCopy)
 HeldCopy.thrift_spec = (

@@ -41,6 +41,7 @@ impl Disk {
     fn sync(&mut self, job: Job) {
         match job {
             Job::Checkpoint(end, table) => *self = Disk { table, end },
+            Job::Record(Record::Interval) => unreachable!("only a real disk writes it"),
             Job::Record(Record::Commit(index)) => self.commit_until(index),
             Job::Record(Record::Frame { frame, committed }) => {
                 self.commit_until(committed);
@@ -436,7 +437,7 @@ impl World {
                 }
                 Output::CatchUp(frame) => node.table.extend(frame.points()),
                 Output::GiveUp((write, Fate::NotRun)) => _ = self.refused.insert(write),
-                Output::GiveUp((_, Fate::Unknown)) | Output::Skip(_) => (),
+                Output::GiveUp((_, Fate::Unknown)) | Output::Skip(_) | Output::Gap => (),
             }
         }
         let (epoch, stage) = (core.standing().epoch, core.stage(&Ranges::NONE));

@@ -1,0 +1,132 @@
+//! Keeps a leaving node running until the other members hold its ranges, and says what has become of its keys.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use log::{info, warn};
+
+use super::consensus::LeaseStatus;
+use super::local::Epoch;
+use super::log_store::LogStore;
+use super::members::Wait;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::base::plural::counted;
+use crate::protocol::ranges::Ranges;
+use crate::sys::Instant;
+
+/// How often a leaving node looks whether the others have its keys.
+const POLL: Duration = Duration::from_millis(10);
+
+/// A leaving node gives up when it has not served for this long.
+const ALONE_TIME: Duration = Duration::from_secs(5);
+
+/// It also gives up when nobody has copied from it for this long.
+const IDLE_TIME: Duration = Duration::from_mins(10);
+
+struct Handoff<'a> {
+    store: &'a LogStore,
+    /// The epoch in which the node was asked to leave, and its keys at that time.
+    first: Arc<Epoch>,
+    keys: usize,
+}
+
+impl LogStore {
+    /// Leaves the ring, and waits until other members hold this node's ranges. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the node gives up while it may have the only copies of some keys.
+    pub fn leave(&self) -> Result<(), Error> {
+        let (first, keys) = (self.local().epoch(), self.local().table.keys());
+        self.node.leave();
+        first.map_or(Ok(()), |first| Handoff { store: self, first, keys }.wait())
+    }
+}
+
+impl Handoff<'_> {
+    fn wait(&self) -> Result<(), Error> {
+        let (store, began, mut served_at) = (self.store, Instant::now(), Instant::now());
+        while let (Some(status), Some(epoch)) = (store.lease_status(), store.local().epoch()) {
+            let asked_at = store.log.holders.answers.last_copy().map_or(began, |at| at.max(began));
+            match store.members.wait() {
+                Some(Wait::OutOfService) => return self.give_up("this node is out of service"),
+                Some(Wait::SecondStore) => return self.give_up("this node belongs to a second store"),
+                _ if epoch.seat.is_none() && !self.first.held.is_empty() && !self.has_moved(&epoch) => {
+                    return self.give_up("the other members have continued without this node");
+                }
+                _ if epoch.held.is_empty() && epoch.seat != Some(epoch.layout.leader) => break,
+                _ if status.is_irreplaceable && self.is_durable() => {
+                    warn!(
+                        "skipping the handoff, because too few nodes are in reach; the data directory keeps its keys, \
+                         and the cluster may need it to serve again"
+                    );
+                    return Ok(());
+                }
+                _ if self.is_last(&status) => return self.end_as_last_node(),
+                Some(wait) if served_at.elapsed() > ALONE_TIME => return self.give_up(&wait.to_string()),
+                Some(_) => (),
+                None if asked_at.elapsed() > IDLE_TIME => {
+                    return self.give_up("no member has copied a key from this node for ten minutes");
+                }
+                None => served_at = Instant::now(),
+            }
+            if store.log.stopped.wait_for(POLL) {
+                return Ok(());
+            }
+        }
+        info!("handoff complete: the other members now hold this node's {}", counted(self.keys, "key"));
+        Ok(())
+    }
+
+    /// Returns true if this node has given up its ranges in a move, and has not lost them in a barrier.
+    fn has_moved(&self, epoch: &Epoch) -> bool {
+        self.store.log.end().standing.remains.is_none() && epoch.closed.is_empty()
+    }
+
+    /// Returns true if all members are leaving. The last of them may find no majority that says so.
+    fn is_last(&self, status: &LeaseStatus) -> bool {
+        let (node, members) = (&self.store.node, &status.configuration.members);
+        let have_left = node.ring().is_empty() && !members.iter().any(|it| node.is_down(&it.node.location));
+        status.configuration.placement().is_empty() || (have_left && self.store.members.wait().is_some())
+    }
+
+    fn end_as_last_node(&self) -> Result<(), Error> {
+        let keys = counted(self.keys, "key");
+        // If a member is down, the operator expects the cluster to go on.
+        if let Some(member) = self.first.locations().find(|it| self.store.node.is_down(it))
+            && self.keys > 0
+        {
+            return Err(Error::Data(format!(
+                "the handoff of {keys} is not complete: this node cannot reach any other member, such as {member}"
+            )));
+        } else if self.is_durable() {
+            warn!("this was the last node of its cluster; its data directory keeps {keys}");
+        } else if self.keys > 0 {
+            warn!("this was the last node of its cluster and it has no data directory, so the cluster has lost {keys}");
+        }
+        Ok(())
+    }
+
+    fn give_up(&self, why: &str) -> Result<(), Error> {
+        let text = format!("the handoff of {} is not complete: {why}", counted(self.keys, "key"));
+        if self.keys > 0 && self.may_have_only_copy() {
+            return Err(Error::Data(text));
+        }
+        warn!("{text}");
+        Ok(())
+    }
+
+    /// Holders that are out of reach do not count. If each of them relied on the others, a cluster whose nodes cannot
+    /// reach each other would lose all keys without reporting a failure.
+    fn may_have_only_copy(&self) -> bool {
+        let (store, first, wait) = (self.store, &self.first, self.store.members.wait());
+        let is_awaited = |at: &Location| matches!(&wait, Some(Wait::Majority(voters)) if voters.contains(at));
+        let is_reached = |at: &Location| at != store.node.location() && !store.node.is_down(at) && !is_awaited(at);
+        let others = first.locations().zip(&first.layout.shares).filter(|(at, _)| is_reached(at));
+        wait == Some(Wait::SecondStore) || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&first.held)
+    }
+
+    fn is_durable(&self) -> bool {
+        self.store.log.disk.is_some()
+    }
+}

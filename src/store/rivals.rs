@@ -1,0 +1,75 @@
+//! Finds out whether this node has founded a *second store* while the first one was out of reach.
+//!
+//! That happens when a node starts without its disk. The two stores never merge, because each has acknowledged writes
+//! that the other would replace. The second one stops serving instead, and keeps its keys.
+
+use std::cmp::Reverse;
+
+use log::warn;
+
+use super::consensus::LeaseStatus;
+use super::log_store::LogStore;
+use crate::base::error::Error;
+use crate::base::location::Location;
+use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
+use crate::protocol::types::PEER_TIMEOUTS;
+
+/// A store with this many voters must not stop merely because one of them has got an address that another cluster
+/// still remembers.
+const ESTABLISHED: usize = 3;
+
+impl LogStore {
+    /// Returns the id that [`NodeStats`] gives for this node's store, if it has one.
+    pub(super) fn store_id(&self) -> Option<i64> {
+        self.log.claim().identity().map(|identity| identity as i64)
+    }
+
+    /// Fails if the node at `peer` belongs to another store than this node's directory. Blocks for one call.
+    pub(super) fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
+        if self.stats_of(peer).is_some_and(|it| self.is_other_store(&it)) {
+            return Err(Error::Data(format!(
+                "{peer} belongs to another store of the same name, which was founded without this node's data \
+                 directory. The directory may have the only copies of its keys; stop that store first"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Asks the nodes that may know of an earlier store, and stops serving if one does. Blocks for a few calls.
+    pub(super) fn look_for_first_store(&self) {
+        let Some(status) = self.lease_status().filter(|_| !self.members.is_second_store()) else {
+            return;
+        };
+        let (node, configuration) = (&self.node, &status.configuration);
+        let (ring, is_small) = (node.ring(), configuration.voters().count() < ESTABLISHED);
+        let is_member = |at: &Location| configuration.members.iter().any(|it| it.node.location == *at);
+        let may_yield = is_small && status.is_founder() && node.heeds_foreign_callers();
+        let caller = node.take_foreign_caller().filter(|_| may_yield);
+        let others = ring.nodes().filter(|at| *at != node.location() && (is_small || !is_member(at)));
+        let proves = |peer: &&Location| {
+            self.stats_of(peer).is_some_and(|theirs| match self.is_other_store(&theirs) {
+                true => comes_first(&theirs, &status),
+                false => theirs.is_second_store == Some(true) && is_member(peer),
+            })
+        };
+        if let Some(peer) = caller.iter().chain(others).find(proves) {
+            warn!("{peer} shows that another store was founded before this node's");
+            self.members.stop_as_second_store();
+        }
+    }
+
+    fn is_other_store(&self, theirs: &NodeStats) -> bool {
+        theirs.store_id.zip(self.store_id()).is_some_and(|(theirs, ours)| theirs != ours)
+    }
+
+    pub(super) fn stats_of(&self, peer: &Location) -> Option<NodeStats> {
+        let ask = |peer: &mut StoreSyncClient<_, _>| peer.stats(false);
+        self.node.dialer().call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, ask).ok()
+    }
+}
+
+/// The larger store goes on, or else the older one.
+fn comes_first(theirs: &NodeStats, ours: &LeaseStatus) -> bool {
+    let own = (ours.configuration.voters().count() as i32, Reverse(ours.configuration.id.era as i64));
+    theirs.voters.zip(theirs.era.map(Reverse)) > Some(own)
+}
