@@ -383,6 +383,9 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
         Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve),
         None => serve(),
     };
+    if options.data.is_none() {
+        store.salvage_tail();
+    }
     match served.err().or_else(|| store.log.failure()) {
         Some(failure) if options.data.is_none() && store.local().table.keys() > 0 => {
             let page = |cursor: &_, range: &_| store.keys.scan_local(cursor, range, true, usize::MAX).map_err(Error::Data);

@@ -8,6 +8,8 @@ pub(crate) const FEATURE_LEVEL: i32 = 5;
 /// A group of operations that legacy nodes do not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Feature {
+    Conditions,
+    Expiry,
     /// Increments, touches and writes that keep the expiry.
     Updates,
     /// Waiting for a change of a key, or of the keys with a prefix.
@@ -27,6 +29,8 @@ impl Feature {
     /// Returns the refusal of the feature's operations.
     pub fn refusal(self) -> StoreError {
         let operations = match self {
+            Feature::Conditions => "conditional writes",
+            Feature::Expiry => "writes with a time to live",
             Feature::Updates => "increments, touches and writes that keep the expiry",
             Feature::Watches => "watches",
             Feature::Locks => "locks",

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::features::Feature;
 use super::large::Attachment;
 use super::lifetime::Lifetime;
 use super::placement::{Key, KeyBytes, ProcessId};
@@ -14,14 +15,6 @@ use super::updates::Update;
 use super::versions::{Entry, Value};
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::sys::{Instant, random_bits};
-
-/// The reason for refusing a conditional write while the cluster has legacy nodes.
-const NO_VERSIONS: &str = "conditional writes are not supported while the cluster has legacy nodes, \
-                           whose puts have no versions";
-
-/// The reason for refusing a write with a time to live while the cluster has legacy nodes.
-const NO_EXPIRY: &str = "a value cannot expire while the cluster has legacy nodes, which keep every \
-                         value until it is deleted";
 
 /// The unique id of a write, by which nodes recognize a retry.
 ///
@@ -332,15 +325,15 @@ impl WriteRequest {
     }
 
     /// Returns why a cluster with legacy nodes cannot execute this write, or None if it can.
-    pub fn refusal_if_mixed(&self) -> Option<&'static str> {
+    pub fn refusal_if_mixed(&self) -> Option<StoreError> {
         if self.lifetime.is_some() && !self.is_deletion() {
-            return Some(NO_EXPIRY);
+            return Some(Feature::Expiry.refusal());
         }
         match self.condition {
             // This is how an expired value is deleted, which must keep working when a legacy node joins.
             Some(Condition::Version(0)) if self.value.is_none() => None,
             Some(Condition::Version(_) | Condition::NoEntry | Condition::Evictable(_)) => {
-                Some(NO_VERSIONS)
+                Some(Feature::Conditions.refusal())
             }
             Some(Condition::Unchanged(_)) | None => None,
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use log::{info, warn};
 
+use super::cluster::survey::is_any_serving;
 use super::consensus::LeaseStatus;
 use super::local::Epoch;
 use super::log_store::LogStore;
@@ -37,7 +38,8 @@ impl LogStore {
     /// # Errors
     /// Fails if the node gives up while it may have the only copies of some keys.
     pub fn leave(&self) -> Result<(), Error> {
-        let (first, keys) = (self.local().epoch(), self.local().table.keys());
+        let first = self.local().epoch();
+        let keys = self.local().table.keys().max(usize::from(!self.log.end().tail.is_empty()));
         self.node.leave();
         first.map_or(Ok(()), |first| Handoff { store: self, first, keys }.wait())
     }
@@ -49,7 +51,11 @@ impl Handoff<'_> {
         while let (Some(status), Some(epoch)) = (store.lease_status(), store.local().epoch()) {
             let asked_at = store.log.holders.answers.last_copy().map_or(began, |at| at.max(began));
             match store.members.wait() {
-                Some(Wait::OutOfService) => return self.give_up("this node is out of service"),
+                Some(Wait::OutOfService) if is_any_serving(&store.node) => {
+                    info!("skipping the handoff, because the cluster has already continued without this node");
+                    return Ok(());
+                }
+                Some(Wait::OutOfService) => return self.give_up("this node is out of service, and no other serves"),
                 Some(Wait::SecondStore) => return self.give_up("this node belongs to a second store"),
                 _ if epoch.seat.is_none() && !self.first.held.is_empty() && !self.has_moved(&epoch) => {
                     return self.give_up("the other members have continued without this node");
@@ -62,7 +68,7 @@ impl Handoff<'_> {
                     );
                     return Ok(());
                 }
-                _ if self.is_last(&status) => return self.end_as_last_node(),
+                _ if self.is_last(&status) => return self.end_as_last_node(&epoch),
                 Some(wait) if served_at.elapsed() > ALONE_TIME => return self.give_up(&wait.to_string()),
                 Some(_) => (),
                 None if asked_at.elapsed() > IDLE_TIME => {
@@ -86,11 +92,15 @@ impl Handoff<'_> {
     /// Returns true if all members are leaving. The last of them may find no majority that says so.
     fn is_last(&self, status: &LeaseStatus) -> bool {
         let (node, members) = (&self.store.node, &status.configuration.members);
-        let have_left = node.ring().is_empty() && !members.iter().any(|it| node.is_down(&it.node.location));
+        let have_left = node.snapshot().live.is_empty() && !members.iter().any(|it| node.is_down(&it.node.location));
         status.configuration.placement().is_empty() || (have_left && self.store.members.wait().is_some())
     }
 
-    fn end_as_last_node(&self) -> Result<(), Error> {
+    fn end_as_last_node(&self, epoch: &Epoch) -> Result<(), Error> {
+        if self.store.node.has_legacy() {
+            info!("handoff complete: {}", counted(self.store.legacy.hand_over(epoch)?, "key"));
+            return Ok(());
+        }
         let keys = counted(self.keys, "key");
         // If a member is down, the operator expects the cluster to go on.
         if let Some(member) = self.first.locations().find(|it| self.store.node.is_down(it))
@@ -123,7 +133,8 @@ impl Handoff<'_> {
         let is_awaited = |at: &Location| matches!(&wait, Some(Wait::Majority(voters)) if voters.contains(at));
         let is_reached = |at: &Location| at != store.node.location() && !store.node.is_down(at) && !is_awaited(at);
         let others = first.locations().zip(&first.layout.shares).filter(|(at, _)| is_reached(at));
-        wait == Some(Wait::SecondStore) || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&first.held)
+        let is_on_its_own = wait == Some(Wait::SecondStore) || (wait == Some(Wait::OutOfService) && !self.is_durable());
+        is_on_its_own || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&first.held)
     }
 
     fn is_durable(&self) -> bool {

@@ -11,7 +11,7 @@ use super::consensus::{Agreement, Consensus, LeaseStatus};
 use super::CacheKeys;
 use super::client_reads::lister::Lister;
 use super::container::{Container, gauge};
-use super::keys::{self, Keys, Watches};
+use super::keys::{self, Keys, Legacy, Watches};
 use super::large_values::uploads::Uploads;
 use super::traffic::Traffic;
 use super::local::{Local, NodeRecord};
@@ -71,6 +71,7 @@ pub(crate) struct LogStore {
     pub(super) watches: Arc<Watches>,
     pub(super) lister: Arc<Lister<Keys>>,
     pub(super) uploads: Arc<Uploads>,
+    pub(super) legacy: Arc<Legacy>,
     pub(super) traffic: Arc<Traffic>,
     pub(super) claim: Option<Arc<DirectoryClaim>>,
     record: Arc<NodeRecord>,
@@ -100,7 +101,7 @@ impl LogStore {
             local.memory.fit_into(container);
         }
         let own = (node.clone(), agreement.clone(), Offer { replicas: settings.replicas, ..Offer::default() });
-        let log = Log::new(own, local, (disk, stored.end), keys::run);
+        let log = Log::new(own, local, (disk, stored.end), keys::NATIVE);
         let members = Members::new(node.clone(), log.clone(), agreement.clone(), settings.cluster_size, stored.record.restored_in);
         let consensus = Consensus::new(node.clone(), agreement, members.clone(), log.stopped.clone());
         if let Some(file) = promises {
@@ -114,6 +115,7 @@ impl LogStore {
         LogStore {
             watches: Arc::new(Watches::new(&node, keys.clone())),
             lister: Arc::new(Lister::new(keys.clone())),
+            legacy: Arc::new(Legacy::new(keys.clone())),
             uploads: Arc::new(uploads),
             traffic: Arc::default(),
             claim,
@@ -133,11 +135,13 @@ impl LogStore {
 
     /// Starts the threads. The node must have joined the ring, or have begun one if `is_first`.
     pub fn start(&self, is_first: bool) {
-        if self.founders > 1 || (self.founders == 1 && is_first) {
-            self.members.found_with(self.founders);
+        if self.founders > 1 || (self.founders == 1 && (is_first || self.node.has_legacy())) {
+            self.members.found_with(self.founders, is_first);
         }
         self.spawn("upkeep", LogStore::keep_up);
         self.spawn("claim", LogStore::watch_for_twin);
+        self.legacy.on_ring_change();
+        self.spawn("legacy", |store| store.legacy.sweep());
         self.spawn("mover", |store| moves::run(&store.log, &store.received));
         self.spawn("expiry", |store| keys::sweep(&store.log, || store.uploads.drop_idle()));
         if self.local().memory.limit().is_some() {
@@ -206,6 +210,12 @@ impl LogStore {
         }
         self.watches.close();
         self.log.stop();
+    }
+
+    /// Applies the frames of the tail, which may have been acknowledged elsewhere. Call this only after
+    /// [`stop`](LogStore::stop), to save the keys.
+    pub fn salvage_tail(&self) {
+        self.log.end().tail.iter().for_each(|frame| self.local().catch_up(frame));
     }
 
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use log::{info, warn};
 
@@ -17,10 +18,13 @@ use crate::base::refusal::RefusalKind;
 use crate::membership::Status;
 use crate::node::Node;
 use crate::protocol::placement::ProcessId;
-use crate::sys::Mutex;
+use crate::sys::{Instant, Mutex};
 
 /// The most declarations that a node remembers.
 const MAX_DECLARED: usize = 1_000;
+
+/// Nodes that join a ring of legacy nodes at the same time have this long to meet, and then found one store.
+const MEETING_TIME: Duration = Duration::from_secs(1);
 
 /// Why a node refuses requests. While it is merely joining, or a barrier is under way, they wait instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,6 +72,7 @@ impl fmt::Display for Wait {
 struct State {
     /// The number of nodes that must meet before this node founds a store. None if it must join one.
     founders: Option<usize>,
+    joined_at: Option<Instant>,
     /// The processes that an operator has declared gone.
     declared: Vec<ProcessId>,
     wait: Option<Wait>,
@@ -92,9 +97,11 @@ impl Members {
         Arc::new(Members { node, log, agreement, cluster_size, restored_in, state })
     }
 
-    /// Lets this node found a store, as soon as this many empty nodes have met.
-    pub fn found_with(&self, count: usize) {
-        self.state.lock().founders = Some(count);
+    /// Lets this node found a store, as soon as this many empty nodes have met. Unless it `is_first`, it has joined
+    /// other nodes.
+    pub fn found_with(&self, count: usize, is_first: bool) {
+        let mut state = self.state.lock();
+        (state.founders, state.joined_at) = (Some(count), (!is_first).then(Instant::now));
     }
 
     pub fn is_second_store(&self) -> bool {
@@ -154,10 +161,14 @@ impl Members {
 
     /// Returns the nodes with which this node should found a store now. Only the first of them does.
     fn founders(&self, ring: &BTreeSet<Location>) -> BTreeSet<Location> {
-        let (own, needed) = (self.node.location(), self.state.lock().founders);
+        let (own, state) = (self.node.location(), self.state.lock());
+        let (needed, joined_at) = (state.founders, state.joined_at);
+        drop(state);
         match needed {
             _ if self.agreement.lease_status().is_some() => BTreeSet::new(),
-            Some(1) => BTreeSet::from([own.clone()]),
+            Some(1) if joined_at.is_none() => BTreeSet::from([own.clone()]),
+            Some(1) if joined_at.is_some_and(|at| at.elapsed() < MEETING_TIME) => BTreeSet::new(),
+            Some(1) if ring.first() == Some(own) => ring.clone(),
             Some(needed) if ring.len() >= needed && ring.first() == Some(own) => {
                 self.node.choose_cluster_id();
                 ring.clone()

@@ -1,4 +1,4 @@
-//! The parts of the status that do not depend on the keys.
+//! The parts of the status that do not depend on the engine.
 
 use serde_json::Value;
 
@@ -8,10 +8,15 @@ use crate::diststore as wire;
 use crate::auth::Right;
 use crate::base::error::Error;
 use crate::node::Node;
+use super::table::Table;
+use crate::protocol::placement::Key;
 use crate::rpc::caller;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Mutex;
+
+/// The most keys of which a node's status warns.
+const MAX_WARNINGS: usize = 10;
 
 /// Has the previous status, from which the speed of a rebalance follows. The lock is not held during a call.
 #[derive(Default)]
@@ -31,6 +36,16 @@ impl StatusPage {
 
 pub(super) fn key_page(node: &Node, key: &[u8]) -> Result<Value, Error> {
     Ok(KeyStatus::ask(node.dialer(), node.location(), key)?.json())
+}
+
+/// Returns a sentence for each of this node's largest collections that are near their limit of `max` bytes.
+pub(super) fn size_warnings(table: &Table, max: usize, is_own: impl Fn(Key<'_>) -> bool) -> Vec<String> {
+    let large = table.large.above(max / 5 * 4);
+    let own = large.iter().map(|(size, key)| (size, Key::new(key))).filter(|(_, key)| is_own(*key));
+    let warning = |(size, key)| {
+        format!("holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value")
+    };
+    own.take(MAX_WARNINGS).map(warning).collect()
 }
 
 /// Answers `stats` with what the caller may know. Any user gets what clients need for their locks and scans.

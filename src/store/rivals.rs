@@ -45,7 +45,7 @@ impl LogStore {
         let is_member = |at: &Location| configuration.members.iter().any(|it| it.node.location == *at);
         let may_yield = is_small && status.is_founder() && node.heeds_foreign_callers();
         let caller = node.take_foreign_caller().filter(|_| may_yield);
-        let others = ring.nodes().filter(|at| *at != node.location() && (is_small || !is_member(at)));
+        let others = ring.nodes().filter(|at| *at != node.location() && !node.is_legacy(at) && (is_small || !is_member(at)));
         let proves = |peer: &&Location| {
             self.stats_of(peer).is_some_and(|theirs| match self.is_other_store(&theirs) {
                 true => comes_first(&theirs, &status),

@@ -113,6 +113,10 @@ impl Port for LogPort {
         count
     }
 
+    fn keys(&self, request: &Received) -> Vec<KeyBytes> {
+        keys_to_read(request)
+    }
+
     fn observe(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool {
         let mut observers = self.observers.lock();
         keys.for_each(|key| observers.on_change(key));

@@ -28,8 +28,9 @@ struct Blocked {
 pub(crate) struct BlockedClients(Mutex<BTreeMap<i64, Blocked>>);
 
 impl BlockedClients {
+    /// Counts the commands that the leader keeps. A write that follows is sure to reach them.
     pub fn count(&self) -> usize {
-        self.0.lock().len()
+        self.0.lock().values().filter(|it| it.registration.is_some()).count()
     }
 
     pub fn add(&self, client: i64, waker: Waker) {

@@ -3,6 +3,7 @@
 use crate::base::refusal::StoreError;
 use crate::node::Node;
 use crate::protocol::databases::DATABASES;
+use crate::protocol::features::Feature;
 use crate::protocol::limits::max_stored;
 use crate::store::access::Count;
 use crate::store::log_store::LogStore;
@@ -165,7 +166,7 @@ impl Engine {
     pub fn require_databases(&self) -> Result<(), StoreError> {
         match self {
             Engine::PerKey(store) => store.require_databases(),
-            Engine::Log(_) => Ok(()),
+            Engine::Log(store) => store.keys.require(Feature::Databases),
         }
     }
 }

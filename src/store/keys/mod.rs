@@ -5,12 +5,14 @@
 //! | this file | Answers reads at the origin, and sends everything else to the leader. |
 //! | `watches`, `scan` | Wait for changes, and list keys. |
 //! | `expiry`, `eviction` | Find the values that should go. |
+//! | `legacy` | Sweeps the keys that legacy nodes own, and takes those that they hand over. |
 //! | `run` | Runs requests at the leader. |
 //! | `request` | Defines the requests and their replies. |
 //! | `receipts` | Recognizes a retry. |
 
 mod eviction;
 mod expiry;
+mod legacy;
 mod receipts;
 mod request;
 mod run;
@@ -28,6 +30,7 @@ use super::local::Obstacle;
 use super::log::{Language, Log, OnReply, Patience};
 use crate::base::encoding::decode;
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::features::Feature;
 use crate::protocol::large::{ContentId, Link};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
@@ -39,7 +42,8 @@ pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
 pub(crate) use self::receipts::Attempt;
 pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
-pub(crate) use self::run::run;
+pub(crate) use self::legacy::Legacy;
+pub(crate) use self::run::NATIVE;
 pub(crate) use self::watches::Watches;
 
 /// The native operations of one node. They block for about ten seconds at most.
@@ -127,6 +131,7 @@ impl Keys {
         writes: Vec<Write<'_>>,
         attempt: Option<Attempt>,
     ) -> Result<Option<usize>, StoreError> {
+        self.require(Feature::Transactions)?;
         self.check(&writes)?;
         let mut keys = Vec::from_iter(writes.iter().map(|write| write.key));
         keys.sort_unstable();
@@ -141,12 +146,26 @@ impl Keys {
         self.0.local.clock() + receipts::LIFE.as_millis() as i64 / 2
     }
 
-    /// Fails if a write can never be made.
+    /// Fails if the cluster has legacy nodes, which lack `feature`.
+    pub fn require(&self, feature: Feature) -> Result<(), StoreError> {
+        (!self.0.local.node.has_legacy()).ok_or_else(|| feature.refusal())
+    }
+
+    /// Fails if a write cannot be made.
     pub fn check_one(&self, write: &Write<'_>) -> Result<(), StoreError> {
         let value = write.change.value().unwrap_or_default();
         self.0.local.limits.check_sizes(write.key.len(), value.len())?;
         if Link::within(value).is_some() {
             return Err(RefusalKind::Invalid.because("the value is a link without a content"));
+        }
+        if self.0.local.node.has_legacy() {
+            match write.change {
+                _ if write.if_version.is_some() => return Err(Feature::Conditions.refusal()),
+                Change::Put(_) if write.ttl.is_some() => return Err(Feature::Expiry.refusal()),
+                Change::Put(_) | Change::Delete => (),
+                Change::PutLarge(..) => return Err(Feature::LargeValues.refusal()),
+                Change::Increment(_) | Change::Touch | Change::KeepTtl(_) => return Err(Feature::Updates.refusal()),
+            }
         }
         check_key(write.key)
     }

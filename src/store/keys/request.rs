@@ -28,6 +28,19 @@ pub(super) enum Request<'a> {
     /// Asks for the names of all changed keys. The reply is empty, as is the next.
     Names,
     Snapshot(i64),
+    /// Names keys, which the leader then compares with their legacy owners. The reply is a [`Compared`].
+    Compare(Vec<ByteBuf>),
+    /// Puts a value, unless the key has been written since this time or is owed to a legacy node. The reply is an
+    /// error or nothing.
+    Handover(&'a Bytes, &'a Bytes, i64),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Compared {
+    /// The number of keys that their legacy owners have not confirmed.
+    pub owed: usize,
+    /// True if some key has differed.
+    pub has_sent: bool,
 }
 
 impl Request<'_> {
@@ -50,7 +63,8 @@ impl Request<'_> {
                 attempts.extend(attempt);
             }
             Request::Fetch(named) => keys.extend(named.iter().map(|key| key[..].into())),
-            Request::Expire(named) => keys.extend(named.iter().map(|key| key[..].into())),
+            Request::Handover(key, ..) => keys.push(key[..].into()),
+            Request::Expire(named) | Request::Compare(named) => keys.extend(named.iter().map(|key| key[..].into())),
         }
         attempts.dedup_by_key(|attempt| attempt.group());
         keys.extend(attempts.iter().map(Attempt::receipt_key));
@@ -69,6 +83,12 @@ pub(crate) struct Write<'a> {
     pub ttl: Option<i64>,
     /// Set if the client may send the write again.
     pub attempt: Option<Attempt>,
+}
+
+impl<'a> Write<'a> {
+    pub fn plain(key: &'a [u8], change: Change<'a>) -> Write<'a> {
+        Write { key, change, if_version: None, ttl: None, attempt: None }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

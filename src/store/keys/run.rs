@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use serde_bytes::ByteBuf;
 
 use super::receipts::{Attempt, Receipt, Receipts};
-use super::request::{Change, Comparison, Expected, Fetched, Request, Write, Written};
+use super::request::{Change, Compared, Comparison, Expected, Fetched, Request, Write, Written};
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::to_flat;
@@ -16,14 +16,22 @@ use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, Executed, WriteOutcome};
 use crate::protocol::transactions::is_record;
 use crate::protocol::updates::{Update, increment};
-use crate::protocol::versions::{Entry, Value};
-use crate::store::log::{Allowance, Draft, Growth, Received};
+use crate::protocol::versions::{Entry, Value, written_at};
+use crate::store::legacy::ring::legacy_owner;
+use crate::store::log::{Allowance, Draft, Growth, Native, Received, is_owed, stamp_of};
 use crate::store::table::OVERHEAD as ROW_OVERHEAD;
 
-/// Runs requests, and replies to each.
-pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
-    let decoded = |it: &'a Received| decode(&it.request.body).expect("a member has encoded this request");
-    let decoded: Vec<Request<'a>> = requests.iter().map(decoded).collect();
+pub(crate) const NATIVE: Native = Native { run, keys: |request| decoded(request).keys() };
+
+/// A stamp that is younger than this many milliseconds comes from the comparison that a request has just caused.
+const FRESH_STAMP: i64 = 500;
+
+fn decoded(received: &Received) -> Request<'_> {
+    decode(&received.request.body).expect("a member has encoded this request")
+}
+
+fn run(draft: &mut Draft<'_>, requests: &[Received]) {
+    let decoded = Vec::from_iter(requests.iter().map(decoded));
     draft.prefetch(|| decoded.iter().flat_map(Request::keys).collect());
     for (received, request) in requests.iter().zip(decoded) {
         let reply = match request {
@@ -40,6 +48,8 @@ pub(crate) fn run<'a>(draft: &mut Draft<'_>, requests: &'a [Received]) {
                 Vec::new()
             }
             Request::Evict(victims) => encode(&evict(draft, &victims)),
+            Request::Compare(keys) => encode(&compared(draft, &keys)),
+            Request::Handover(key, value, since) => encode(&take_over(draft, Key::new(key), value, since)),
             Request::Names => {
                 draft.send_names(received);
                 Vec::new()
@@ -106,6 +116,26 @@ fn evict(draft: &mut Draft<'_>, victims: &[(ByteBuf, i64)]) -> u64 {
         }
     }
     evicted
+}
+
+fn compared(draft: &Draft<'_>, keys: &[ByteBuf]) -> Compared {
+    let keys = || keys.iter().map(|key| Key::new(key)).filter(|key| draft.check_open(*key).is_ok());
+    let owed = keys().filter(|key| legacy_owner(&draft.local.node, *key).is_some_and(|it| is_owed(draft, &it, *key)));
+    let mut stamps = keys().filter_map(|key| stamp_of(draft, key.bytes));
+    let has_sent = stamps.any(|it| draft.time - written_at(it.version) < FRESH_STAMP);
+    Compared { owed: owed.count(), has_sent }
+}
+
+fn take_over(draft: &mut Draft<'_>, key: Key<'_>, value: &[u8], since: i64) -> Result<(), StoreError> {
+    // A stamp is written after the version that it confirms, and an empty one stands for a deletion.
+    let is_newer = match (get(draft, key)?, stamp_of(draft, key.bytes)) {
+        (Some(ours), stamp) => written_at(ours.version) >= since || stamp.is_some_and(|it| it.version < ours.version),
+        (None, stamp) => stamp.is_some(),
+    };
+    if !is_newer {
+        write(draft, key, &Write::plain(key.bytes, Change::Put(value)), Allowance::Limit)?;
+    }
+    Ok(())
 }
 
 fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth {
@@ -189,7 +219,8 @@ fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>, allowance: Allo
         draft.admit(&[growth(key, current.as_ref(), value.as_ref())], allowance)?;
     }
     let version = draft.next_version();
-    if existed || value.is_some() {
+    // A key may exist only on a legacy node.
+    if existed || value.is_some() || draft.local.node.has_legacy() {
         draft.put(key, Entry { version, value });
     }
     let outcome = WriteOutcome {

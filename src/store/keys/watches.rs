@@ -14,6 +14,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{ChangedKeys, TStoreSyncClient};
 use crate::node::Node;
 use crate::protocol::databases::is_listed;
+use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
 use crate::protocol::types::{in_millis, wait_millis};
 use crate::protocol::versions::Entry;
@@ -96,6 +97,7 @@ impl Watches {
 
     /// Returns true once the lock `key` is free and the caller, who has `waited` for so many milliseconds, is next.
     pub fn wait_for_lock(&self, key: &[u8], waited: i64, timeout: i32, is_forwarded: bool) -> Result<bool, StoreError> {
+        self.keys.require(Feature::Locks)?;
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
         let _share = caller::address().map(|host| self.admission.admit_waiter(host)).transpose()?;
         let epoch = self.local().epoch();
@@ -142,6 +144,7 @@ impl Watches {
     }
 
     fn admit(&self, key: &[u8]) -> Result<Permit<'_>, StoreError> {
+        self.keys.require(Feature::Watches)?;
         self.local().limits.check_sizes(key.len(), 0)?;
         self.local().check_serving()?;
         self.admission.admit_call()

@@ -44,13 +44,11 @@ use crate::protocol::large::{Attachment, Content, ContentId, Link, sizes};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{has_links, links_in};
 use crate::protocol::versions::{Entry, Value};
+use crate::store::node_stats::size_warnings;
 use crate::sys::{Block, Instant};
 
 /// How long a write waits for a short content before it is left for another attempt.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(20);
-
-/// The most keys of which a node's status warns.
-const MAX_WARNINGS: usize = 10;
 
 /// Shared between threads.
 pub(crate) struct LargeValues {
@@ -260,15 +258,7 @@ impl LargeValues {
     /// Returns a sentence for each of the largest collections that are near their limit and have this primary.
     pub fn warnings(&self) -> Vec<String> {
         let (routing, max) = (self.view.routing(), self.storage.max_collection());
-        let mut large = self.storage.table.large.above(max / 5 * 4);
-        large.retain(|(_, key)| routing.primary(Key::new(key)) == Some(routing.me()));
-        let warning = |(size, key): &(usize, _)| {
-            let key = Key::new(AsRef::<[u8]>::as_ref(key));
-            format!(
-                "holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value"
-            )
-        };
-        large.iter().take(MAX_WARNINGS).map(warning).collect()
+        size_warnings(&self.storage.table, max, |key| routing.primary(key) == Some(routing.me()))
     }
 
     /// Frees what is not needed any more, and then works on the disk or sleeps until `pause` has passed.

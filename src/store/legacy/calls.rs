@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use log::debug;
 
+use super::ring::{check_ring, legacy_owner};
 use super::lag_tracker::LagTracker;
 use super::puts::{WaitingPut, WaitingPuts};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::locator;
-use crate::locator::{TBaseSyncClient, TLocatorSyncClient};
+use crate::locator::{TBaseSyncClient};
 use crate::protocol::collections::to_flat;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
@@ -153,7 +153,7 @@ impl LegacyNodes {
     /// Records that `version` rolled back a write. The key's legacy owner still has the rolled-back value, so
     /// the key must be sent to it again.
     pub fn on_rolled_back(&self, key: Key<'_>, version: i64) {
-        if let Some(peer) = self.legacy_owner(key) {
+        if let Some(peer) = legacy_owner(&self.view.node, key) {
             self.doubts
                 .lock()
                 .add(&peer, written_at(version), self.view.node.time());
@@ -185,41 +185,13 @@ impl LegacyNodes {
         result
     }
 
-    /// Fails unless the legacy node has the same ring as this node. With a different ring it would forward our
-    /// calls, perhaps back to this node, and would appear to hold values that it does not have. If this node is
-    /// leaving, it first asks the legacy node to remove it from the ring, as a leaving legacy node would.
-    pub(super) fn check_ring(&self, peer: &Location, client: &mut Client) -> thrift::Result<()> {
-        let ring = self.view.node.ring();
-        let me = self.view.node.location();
-        let mut theirs = client.get_all()?;
-        let mine = locator::Location::from(me);
-        if !ring.contains(me) && theirs.contains(&mine) {
-            let authorities = ring.nodes().map(Into::into).collect();
-            client.remove(mine.clone(), authorities)?;
-            theirs = client.get_all()?;
-        }
-        let is_same =
-            theirs.len() == ring.len() && ring.nodes().all(|node| theirs.contains(&node.into()));
-        if is_same {
-            Ok(())
-        } else {
-            Err(format!("{peer} has a different hash ring than this node").into())
-        }
-    }
-
     /// Compares the rings if ours has changed recently. A legacy node that has not heard of the change could
     /// forward our call to a node that does not reply, and would then wait forever.
     fn check_ring_after_change(&self, peer: &Location, client: &mut Client) -> thrift::Result<()> {
         if self.doubts.lock().has_ring_changed(self.view.node.time()) {
-            self.check_ring(peer, client)?;
+            check_ring(&self.view.node, peer, client)?;
         }
         Ok(())
-    }
-
-    /// Returns the key's owner on the ring if that owner is a legacy node.
-    fn legacy_owner(&self, key: Key<'_>) -> Option<Location> {
-        let owner = self.view.node.ring().owner_at(key.point).cloned()?;
-        self.view.node.is_legacy(&owner).then_some(owner)
     }
 
     /// Groups the indexes of `keys` by legacy owner. Keys without a legacy owner are left out.
@@ -229,7 +201,7 @@ impl LegacyNodes {
     ) -> BTreeMap<Location, Vec<usize>> {
         let mut groups: BTreeMap<Location, Vec<usize>> = BTreeMap::new();
         for (index, key) in keys.enumerate() {
-            if let Some(peer) = self.legacy_owner(key) {
+            if let Some(peer) = legacy_owner(&self.view.node, key) {
                 groups.entry(peer).or_default().push(index);
             }
         }

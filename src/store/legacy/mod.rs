@@ -20,6 +20,7 @@ mod calls;
 mod lag_tracker;
 mod puts;
 mod retention;
+pub(crate) mod ring;
 mod sync;
 
 pub(super) use calls::LegacyNodes;

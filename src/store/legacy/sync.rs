@@ -263,7 +263,7 @@ impl LegacyNodes {
         let mut keys = keys.iter().peekable();
         while keys.peek().is_some() {
             self.call_legacy(peer, limits.timeouts, |client| {
-                self.check_ring(peer, client)?;
+                super::ring::check_ring(&self.view.node, peer, client)?;
                 let began = Instant::now();
                 for key in keys.by_ref().take(KEYS) {
                     self.sync_key(client, since, Key::new(key), &mut synced)?;

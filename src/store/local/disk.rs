@@ -31,6 +31,7 @@ mod snapshot;
 mod tests;
 
 use std::fs::{self, File};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -199,8 +200,10 @@ impl Disk {
         };
         let written = thread::scope(|scope| {
             let thread = thread::Builder::new().name("log snapshot".into());
-            thread.spawn_scoped(scope, write_snapshots)?;
-            self.write_journals(local, events, (headers, open))
+            let snapshots = thread.spawn_scoped(scope, write_snapshots)?;
+            let written = self.write_journals(local, events, (headers, open));
+            snapshots.join().unwrap_or_else(|panic| resume_unwind(panic));
+            written
         });
         written.map_err(failed)
     }

@@ -8,6 +8,7 @@ use arc_swap::Guard;
 use super::{Epoch, Index, Local};
 use crate::protocol::placement::Key;
 use crate::protocol::versions::Entry;
+use crate::store::legacy::ring::legacy_owner;
 use crate::store::table::Row;
 
 /// Why a member cannot answer a read now.
@@ -15,8 +16,8 @@ use crate::store::table::Row;
 pub(crate) enum Obstacle {
     /// The read must begin again when this frame has been applied.
     Tail(Index),
-    /// The read must become a request. This node has no lease or does not hold a key, a key has changed during the
-    /// read, or a value has expired by this node's clock. Only the leader may say that it has, or a member with a slower
+    /// The read must become a request. This node has no lease or does not hold a key, a legacy node owns it, it has
+    /// changed during the read, or a value has expired by this node's clock. Only the leader may say that it has, or a member with a slower
     /// clock could serve the value afterwards.
     NeedsLeader,
 }
@@ -70,7 +71,7 @@ impl Read<'_> {
         // The lease is checked after the table too, because the process may have been paused in between.
         // Mutation: `local.has_lease(epoch)` → `!epoch.is_over()` fails `removed_from_the_log`.
         let serves = |epoch: &Epoch| epoch.held.contains(key.point) && local.has_lease(epoch);
-        if !self.epoch.as_deref().is_some_and(serves) {
+        if !self.epoch.as_deref().is_some_and(serves) || legacy_owner(&local.node, key).is_some() {
             return Err(Obstacle::NeedsLeader);
         }
         if touched > self.position {

@@ -123,6 +123,11 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Returns the keys that this frame has changed so far, in no order.
+    pub(super) fn changed_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.changes.keys()
+    }
+
     /// Returns what this frame or the tail has made of a key, if they touch it.
     fn changed(&self, key: Key<'_>) -> Option<Option<Entry>> {
         // Mutation: `self.tail.len()` → `0` fails `serializable_log`.

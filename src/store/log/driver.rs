@@ -24,7 +24,7 @@ use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 
 use super::core::{Committed, Core, Fate, Output, Patience, REQUEST_TICKS};
-use super::executor::{Executor, Port, RunKeys};
+use super::executor::{Executor, Port, Native};
 use super::foreign::Foreign;
 use super::link::Link;
 use super::message::{Body, Language, Message, Note};
@@ -110,7 +110,7 @@ pub(crate) struct Log {
     pub disk: Option<Disk>,
     node: Node,
     agreement: Arc<Agreement>,
-    run_keys: RunKeys,
+    native: Native,
     port: OnceLock<Weak<dyn Port>>,
     claim: ArcSwap<Claim>,
     /// Is called without a lock when the claim has changed. It may block.
@@ -131,7 +131,7 @@ impl Log {
         (node, agreement, offer): (Node, Arc<Agreement>, Offer),
         local: Arc<Local>,
         (disk, recovered): (Option<Disk>, Checkpoint),
-        run_keys: RunKeys,
+        native: Native,
     ) -> Arc<Log> {
         let log = Log {
             holders: Holders::new(node.clone(), local.clone()),
@@ -140,7 +140,7 @@ impl Log {
             disk,
             node,
             agreement,
-            run_keys,
+            native,
             port: OnceLock::new(),
             claim: ArcSwap::from_pointee(Claim { offer, ..Claim::default() }),
             on_claim: OnceLock::new(),
@@ -370,7 +370,7 @@ impl Log {
             let executor = executor.get_or_insert_with(|| {
                 port.iter().for_each(|port| port.reset());
                 let foreign = Foreign::new(self.holders.clone(), epoch.clone());
-                Executor::new(&self.local, foreign, self.run_keys)
+                Executor::new(&self.local, foreign, self.native)
             });
             executor.rooms.set_reports(rooms);
             let propose = |slices| self.step_in(&epoch, |state| state.core.propose(slices)) == Some(true);

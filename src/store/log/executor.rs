@@ -12,7 +12,9 @@ use super::core::Received;
 use super::draft::{Changes, Draft};
 use super::foreign::Foreign;
 use super::message::{Body, Language, Mail, Note};
+use super::mirror::Mirror;
 use super::room::Rooms;
+use crate::protocol::placement::KeyBytes;
 use crate::protocol::types::call_deadline;
 use crate::store::consensus::layout::Seat;
 use crate::store::local::{Frame, Index, Local};
@@ -21,14 +23,23 @@ use crate::sys::Instant;
 /// How long a member gets the names of all changed keys after it has asked for them.
 pub(crate) const NAMES_TIME: Duration = Duration::from_mins(1);
 
-/// Runs requests in the language of the native clients, and replies to each.
-pub(crate) type RunKeys = fn(&mut Draft<'_>, &[Received]);
+/// The language of the native clients.
+#[derive(Clone, Copy)]
+pub(crate) struct Native {
+    /// Runs requests, and replies to each.
+    pub run: fn(&mut Draft<'_>, &[Received]),
+    /// Returns the keys that a request names.
+    pub keys: fn(&Received) -> Vec<KeyBytes>,
+}
 
 /// The Redis port of a node.
 pub(crate) trait Port: Send + Sync {
     /// Runs the first requests at the leader, and replies to each. Returns their number, which is not 0 if there are
     /// any. The others get the next frame.
     fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize;
+
+    /// Returns the keys that a request names, apart from those that it only overwrites.
+    fn keys(&self, request: &Received) -> Vec<KeyBytes>;
 
     /// Learns at the leader that native clients have changed these keys. Returns true if it then needs a frame.
     fn observe(&self, keys: &mut dyn Iterator<Item = &[u8]>) -> bool;
@@ -56,7 +67,8 @@ pub(super) struct Dropped;
 pub(super) struct Executor<'a> {
     pub foreign: Foreign,
     local: &'a Local,
-    run_keys: RunKeys,
+    native: Native,
+    mirror: Mirror,
     pub rooms: Rooms,
     /// When each member that wants names has last asked for them.
     watching: BTreeMap<Seat, Instant>,
@@ -66,11 +78,12 @@ pub(super) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub fn new(local: &'a Local, foreign: Foreign, run_keys: RunKeys) -> Self {
+    pub fn new(local: &'a Local, foreign: Foreign, native: Native) -> Self {
         let layout = &foreign.epoch.layout;
         Executor {
             local,
-            run_keys,
+            native,
+            mirror: Mirror::default(),
             rooms: Rooms::new(layout.shares.iter().map(|it| it.followed()).collect()),
             watching: BTreeMap::new(),
             end: (layout.cut, layout.version),
@@ -86,11 +99,20 @@ impl<'a> Executor<'a> {
     pub fn run(&mut self, mut batch: Vec<Received>, port: Option<&dyn Port>, propose: Propose<'_>) -> Result<(), Dropped> {
         let is_native = |it: &mut Received| matches!(it.request.language, Language::Keys | Language::Upkeep);
         let native = Vec::from_iter(batch.extract_if(.., is_native));
-        let (run_keys, mut has_waiters) = (self.run_keys, false);
+        let (Native { run, keys }, mut has_waiters) = (self.native, false);
+        let mut observe = |executor: &Self| {
+            let changes = executor.tail.back().expect("a frame has just been made");
+            has_waiters |= port.is_some_and(|port| port.observe(&mut changes.keys()));
+        };
+        if self.local.node.has_legacy() {
+            let of_redis = port.iter().flat_map(|port| batch.iter().flat_map(|it| port.keys(it)));
+            let named = native.iter().flat_map(keys).chain(of_redis).collect();
+            self.make_frame(|draft, mirror| mirror.before(draft, named), propose)?;
+            observe(self);
+        }
         if !native.is_empty() {
-            self.make_frame(|draft| run_keys(draft, &native), propose)?;
-            let changes = self.tail.back().expect("a frame has just been made");
-            has_waiters = port.is_some_and(|port| port.observe(&mut changes.keys()));
+            self.make_frame(|draft, mirror| mirror.around(draft, |draft| run(draft, &native)), propose)?;
+            observe(self);
         }
         let mut rest = &batch[..];
         while mem::take(&mut has_waiters) || !rest.is_empty() {
@@ -98,12 +120,12 @@ impl<'a> Executor<'a> {
                 Some(port) => port.run(draft, rest),
                 None => refuse(draft, rest),
             };
-            rest = &rest[self.make_frame(run, propose)?..];
+            rest = &rest[self.make_frame(|draft, mirror| mirror.around(draft, run), propose)?..];
         }
         Ok(())
     }
 
-    fn make_frame<T>(&mut self, run: impl FnOnce(&mut Draft<'_>) -> T, propose: Propose<'_>) -> Result<T, Dropped> {
+    fn make_frame<T>(&mut self, run: impl FnOnce(&mut Draft<'_>, &mut Mirror) -> T, propose: Propose<'_>) -> Result<T, Dropped> {
         if self.foreign.is_loan_due() {
             let drained = self.local.wait_until_applied(self.end.0, call_deadline());
             drained.map_err(|_| Dropped)?;
@@ -114,7 +136,7 @@ impl<'a> Executor<'a> {
         self.tail.retain(|changes| changes.index > applied);
         self.rooms.begin_frame(self.end.0 + 1);
         let mut draft = Draft::new((self.local, &self.foreign, &self.rooms), &self.tail, self.end);
-        let result = run(&mut draft);
+        let result = run(&mut draft, &mut self.mirror);
         self.watching.extend(draft.watching.iter().map(|seat| (*seat, Instant::now())));
         let (frame, mut mail, changes) = draft.finish();
         self.add_notes(&frame, &mut mail);

@@ -63,6 +63,7 @@
 //! | `executor` | Runs the requests at the leader. |
 //! | `draft` | Holds the frame that the leader is making. |
 //! | `foreign` | Fetches the keys that the leader does not hold. |
+//! | `mirror` | Keeps the legacy nodes in step. |
 //! | `room` | Refuses the writes that would not fit. |
 //! | `link` | Carries messages between the leader and another member. |
 //! | `core` | Decides what to send, store and commit. It has no sockets, clocks, threads or files. |
@@ -75,12 +76,14 @@ mod executor;
 mod foreign;
 mod link;
 mod message;
+mod mirror;
 mod room;
 
 pub(crate) use self::core::{Patience, Received};
 pub(crate) use self::draft::Draft;
 pub(crate) use self::driver::{Chore, Log, OnReply, reply_alone};
-pub(crate) use self::executor::{NAMES_TIME, Port};
+pub(crate) use self::executor::{NAMES_TIME, Native, Port};
+pub(crate) use self::mirror::{is_owed, stamp_of};
 pub(crate) use self::message::{Body, Language};
 pub(crate) use self::room::{Allowance, Growth};
 pub(crate) use super::consensus::layout::Seat;

@@ -1,9 +1,14 @@
 //! The Thrift methods of the store. Each decodes its arguments, calls [`Keys`](crate::store::keys::Keys), and encodes
 //! the reply.
 
+use std::time::Duration;
+
+use log::debug;
 use thrift::{ApplicationError, ApplicationErrorKind};
 
 use crate::base::encoding::{decode, encode};
+use crate::protocol::placement::Key;
+use crate::sys::Instant;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::rights::TO_READ_ALL;
 use crate::rpc::call_memory::Tariff;
@@ -20,6 +25,9 @@ use crate::rpc::{caller, takeover};
 use crate::store::keys::{Attempt, Change, Comparison, Expected, Write, Written};
 use crate::store::log_store::LogStore;
 
+/// The pause before a `put` is tried again.
+const PUT_RETRY: Duration = Duration::from_millis(100);
+
 /// Defines the methods that a store on the log does not have.
 macro_rules! unknown {
     ($($method:ident($($argument:ty),*) -> $result:ty;)*) => {$(
@@ -31,27 +39,17 @@ macro_rules! unknown {
     )*};
 }
 
-pub(super) fn plain<'a>(key: &'a [u8], change: Change<'a>) -> Write<'a> {
-    Write {
-        key,
-        change,
-        if_version: None,
-        ttl: None,
-        attempt: None,
-    }
-}
-
 fn conditional<'a>(key: &'a [u8], change: Change<'a>, version: i64) -> Write<'a> {
     Write {
         if_version: Some(version),
-        ..plain(key, change)
+        ..Write::plain(key, change)
     }
 }
 
 pub(super) fn expiring<'a>(key: &'a [u8], change: Change<'a>, ttl: i64) -> Write<'a> {
     Write {
         ttl: Some(ttl).filter(|ttl| *ttl != 0),
-        ..plain(key, change)
+        ..Write::plain(key, change)
     }
 }
 
@@ -178,13 +176,22 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
-        let write = plain(&key, Change::Put(&value));
-        self.write_one(write).map_err(String::from)?;
-        Ok(())
+        let write = Write::plain(&key, Change::Put(&value));
+        check_write(&key).and_then(|()| self.keys.check_one(&write)).map_err(String::from)?;
+        debug!("received {}", Key::new(&key));
+        // The sender never learns of a refusal, and a legacy node has deleted its copy.
+        let deadline = Instant::now() + tariffs::PUT_WAIT;
+        loop {
+            let write = || self.write_one(Write::plain(&key, Change::Put(&value))).map(drop);
+            match self.legacy.take_put(&key, &value).unwrap_or_else(write) {
+                Err(e) if e.kind() == RefusalKind::Unavailable && Instant::now() < deadline && !self.log.stopped.wait_for(PUT_RETRY) => (),
+                result => return Ok(result.map_err(String::from)?),
+            }
+        }
     }
 
     fn handle_write(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
-        let write = plain(&key, Change::Put(&value));
+        let write = Write::plain(&key, Change::Put(&value));
         Ok(self.write_one(write)?.outcome.version)
     }
 
@@ -193,7 +200,7 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
-        Ok(self.write_one(plain(&key, Change::Delete))?.outcome.existed)
+        Ok(self.write_one(Write::plain(&key, Change::Delete))?.outcome.existed)
     }
 
     fn handle_write_if(
@@ -222,7 +229,7 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_write_keeping_ttl(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<i64> {
-        let write = plain(&key, Change::KeepTtl(&value));
+        let write = Write::plain(&key, Change::KeepTtl(&value));
         Ok(self.write_one(write)?.outcome.version)
     }
 

@@ -22,7 +22,7 @@ use self::codec::{
     increment_reply, put_fetched, put_refused, put_reply_header, split_fetch, split_increment,
     split_write, write_reply,
 };
-use self::methods::{expiring, on_terms, plain};
+use self::methods::{expiring, on_terms};
 use self::metrics::VisibleStore;
 use super::thrift_port::rights;
 use super::thrift_port::tariffs;
@@ -34,7 +34,8 @@ use crate::rpc::call_memory::{ELEMENT, Tariff, for_handler};
 use crate::rpc::message::grown_size;
 use crate::service::http::Source;
 use log::info;
-use super::keys::Change;
+use super::keys::{Change, Write};
+use crate::membership::Event;
 use super::consensus::Host;
 use super::cluster::survey::{check_protocols, survey};
 use super::local::Disk;
@@ -128,6 +129,10 @@ impl LocatorHandler for LogStore {
         self.start(bootstrapped);
     }
 
+    fn ring_changed(&self, _: &[Event]) {
+        self.legacy.on_ring_change();
+    }
+
     fn vitals(&self) -> Vitals {
         let space = self.log.disk.as_ref().map(|disk| disk.space(self.local()));
         Vitals {
@@ -209,7 +214,7 @@ impl LogStore {
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
         may_write(key)?;
-        let (write, responder) = (plain(key, Change::Put(value)), defer()?);
+        let (write, responder) = (Write::plain(key, Change::Put(value)), defer()?);
         self.keys.start_write(write, move |written| {
             let version = written.as_ref().map(|done| done.outcome.version);
             responder.reply(&write_reply(sequence, version), version.is_err());

@@ -14,6 +14,7 @@ use crate::protocol::wire::members;
 use crate::store::local::Epoch;
 use crate::store::log_store::LogStore;
 use crate::store::members::Wait;
+use crate::store::node_stats::{of_node, size_warnings};
 use crate::store::traffic::Traffic;
 use std::sync::Arc;
 
@@ -28,7 +29,8 @@ impl LogStore {
             return Err(RefusalKind::Unavailable.because("this node has not joined its cluster yet"));
         };
         let (members, network) = (members(&epoch.placement), self.node.network());
-        Ok(wire::Topology::new(members, false, Vec::new(), network, FEATURE_LEVEL))
+        let has_legacy = self.node.has_legacy();
+        Ok(wire::Topology::new(members, has_legacy, Vec::new(), network, if has_legacy { 0 } else { FEATURE_LEVEL }))
     }
 
     pub(super) fn held_copy(&self, key: &[u8]) -> wire::HeldCopy {
@@ -102,10 +104,13 @@ impl LogStore {
             is_second_store: Some(wait == Some(Wait::SecondStore)),
             store_id: self.store_id(),
             era: configuration.map(|it| it.id.era as i64),
+            size_warnings: epoch.as_ref().map(|epoch| {
+                size_warnings(&local.table, self.max_collection, |key| epoch.placement.is_primary(&epoch.me, key))
+            }),
             stalled_by: locations(&self.log.laggards()),
             waiting: wait.as_ref().filter(|it| **it != Wait::OutOfService).map(Wait::to_string),
             cluster_size: Some(configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32),
-            ..crate::store::node_stats::of_node(node, status.as_deref(), count_primary)
+            ..of_node(node, status.as_deref(), count_primary)
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::store::work_memory::WorkMemory;
 const PRIMARY_WAIT: Duration = Duration::from_secs(1);
 
 /// The sender of a `put` never learns of a refusal, so a `put` outwaits the clients that have stalled.
-const PUT_WAIT: Duration = Duration::from_mins(1);
+pub(crate) const PUT_WAIT: Duration = Duration::from_mins(1);
 
 /// A reply exists as a result and as an encoded message.
 const REPLY_COPIES: usize = 2;

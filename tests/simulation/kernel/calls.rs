@@ -10,7 +10,7 @@ use nix::errno::Errno;
 use thrifty_p2p::testing::sys::Shares;
 use thrifty_p2p::testing::sys::simulated::kernel::{Kernel, SocketId, ThreadId};
 
-use super::network::{Link, Network, address_of, host_of, method_of};
+use super::network::{Link, Network, address_of, host_of, is_call_of};
 use super::scheduler::{NOW, Wait, now};
 use super::state::{block, block_again, end, me, run_next, state, wait_for_turn, with_network};
 
@@ -52,7 +52,7 @@ fn run_watchers(socket: SocketId, bytes: &[u8]) {
     let (mut locked, mut is_watched) = (state(), false);
     let state = &mut *locked;
     for watcher in &mut state.watchers {
-        if method_of(bytes) == Some(watcher.method.as_bytes()) {
+        if is_call_of(watcher.method, bytes) {
             watcher.call = Some(state.network.hosts(socket));
             state.scheduler.wake(watcher.thread);
             is_watched = true;

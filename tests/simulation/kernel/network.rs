@@ -106,12 +106,13 @@ pub struct Network {
     listeners: BTreeMap<SocketAddr, SocketId>,
 }
 
-/// The method, if these bytes begin a call in Thrift's binary protocol.
-pub fn method_of(bytes: &[u8]) -> Option<&[u8]> {
-    match bytes {
-        [0x80, 1, 0, 1, 0, 0, 0, length, rest @ ..] => rest.get(..usize::from(*length)),
-        _ => None,
-    }
+/// Whether these bytes begin a call of `method` in Thrift's binary protocol. A store on the log pulls with `ask`.
+pub fn is_call_of(method: &str, bytes: &[u8]) -> bool {
+    let [0x80, 1, 0, 1, 0, 0, 0, length, rest @ ..] = bytes else {
+        return false;
+    };
+    let called = rest.get(..usize::from(*length));
+    called == Some(method.as_bytes()) || (method == "pull" && called == Some(b"ask"))
 }
 
 impl Socket {
@@ -225,7 +226,7 @@ impl Network {
         let more = match self.link(from, to) {
             Some(Link::Delays(time)) => time,
             Some(Link::DelaysCalls(method, time))
-                if method_of(bytes) == Some(method.as_bytes()) =>
+                if is_call_of(method, bytes) =>
             {
                 time
             }

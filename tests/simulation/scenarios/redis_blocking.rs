@@ -82,8 +82,7 @@ fn a_push_at_any_node_wakes_a_waiter_at_any_other() {
                     "[\"f, \"y]]]]]",
                 ),
             ] {
-                log::info!("{wait}");
-let stream = block(waiter, wait);
+                let stream = block(waiter, wait);
                 for commands in push.split_inclusive("text|") {
                     let commands = Vec::from_iter(commands.split_terminator('|'));
                     Resp::new(&connect(pusher)).pipeline(&commands);

@@ -12,7 +12,6 @@
 
 use super::Primary;
 use super::batch::{LockedKey, WriteBatch};
-use crate::base::refusal::RefusalKind;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Condition, WriteId, WriteOutcome, WriteReply, WriteRequest};
@@ -151,11 +150,10 @@ impl Primary {
     /// Returns the reply to a request that the present members cannot execute, or None if they can.
     fn reply_if_unsupported(&self, key: Key<'_>, request: &WriteRequest) -> Option<WriteReply> {
         if request.update.is_none() {
-            let reason = request.refusal_if_mixed()?;
+            let error = request.refusal_if_mixed()?;
             if !self.view.node.has_legacy() {
                 return None;
             }
-            let error = RefusalKind::Unsupported.because(reason);
             return Some(self.refuse(key, request, error));
         }
         let support = match request.step() {

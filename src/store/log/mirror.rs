@@ -1,0 +1,166 @@
+//! `Mirror`: keeps the legacy nodes, which run the Python program of 2009, in step with the log.
+//!
+//! A legacy node is on the ring, so legacy clients look for its share of the keys there. It is no member of the log and
+//! no replica. Only the leader calls it: it *compares* a key before a request uses it, and again after a change.
+//!
+//! A hidden *stamp* records which version of a key its legacy owner has confirmed. That tells who has changed the key:
+//!
+//! | the stamp | the legacy node's value | what the leader does |
+//! |---|---|---|
+//! | names another version or node | any | sends ours, or an empty value for a deletion |
+//! | is current | empty, so it has been lost | sends ours |
+//! | is current, or the key has neither a stamp nor a value | another one, so a legacy client has put it | stores that |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::Duration;
+
+use log::debug;
+
+use super::draft::Draft;
+use crate::base::encoding::encode;
+use crate::base::location::Location;
+use crate::diststore::{StoreSyncClient, TStoreSyncClient};
+use crate::locator::TBaseSyncClient;
+use crate::protocol::collections::to_flat;
+use crate::protocol::large::Link;
+use crate::protocol::limits::{MAX_KEY, MAX_VALUE};
+use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::types::Client;
+use crate::protocol::versions::{Entry, Value};
+use crate::rpc::dialer::Timeouts;
+use crate::store::legacy::ring::{STAMPS, check_ring, legacy_owner};
+use crate::sys::Instant;
+
+const TIMEOUTS: Timeouts = Timeouts::of_millis(200, 300);
+
+/// All writes wait while the leader calls legacy nodes, so it begins no call for a frame after this time.
+const CALLS_TIME: Duration = Duration::from_millis(300);
+
+/// A legacy node that has not answered is left alone for this long.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// A stamp that has not been renewed for this long expires. Our value then prevails.
+const STAMP_LIFE: Duration = Duration::from_hours(1);
+
+/// The most keys that wait for another attempt. A sweep finds the others.
+const MAX_MISSED: usize = 10_000;
+
+/// Serves one epoch.
+#[derive(Default)]
+pub(super) struct Mirror {
+    missed: BTreeSet<KeyBytes>,
+    failed_at: BTreeMap<Location, Instant>,
+}
+
+impl Mirror {
+    /// Compares the keys that requests are about to use, and those that could not be sent earlier.
+    pub fn before(&mut self, draft: &mut Draft<'_>, keys: Vec<KeyBytes>) {
+        let (named, mut missed) = (BTreeSet::from_iter(keys), mem::take(&mut self.missed));
+        missed.retain(|key| !named.contains(key));
+        self.compare(draft, named.into_iter().chain(missed));
+    }
+
+    /// Calls `run`, and sends the keys that it has changed.
+    pub fn around<T>(&mut self, draft: &mut Draft<'_>, run: impl FnOnce(&mut Draft<'_>) -> T) -> T {
+        let result = run(draft);
+        if !draft.local.node.has_legacy() {
+            return result;
+        }
+        let mut changed = Vec::from_iter(draft.changed_keys().map(KeyBytes::from));
+        changed.retain(|key| legacy_owner(&draft.local.node, Key::new(key)).is_some());
+        changed.sort_unstable();
+        for key in &changed {
+            // Without a stamp, a deleted key would come back from the legacy node.
+            if draft.get(Key::new(key)).is_none() {
+                set_stamp(draft, key, Some(Vec::new()));
+            }
+        }
+        self.compare(draft, changed.into_iter());
+        result
+    }
+
+    fn compare(&mut self, draft: &mut Draft<'_>, keys: impl Iterator<Item = KeyBytes>) {
+        let (node, deadline) = (&draft.local.node, Instant::now() + CALLS_TIME);
+        let mut by_owner = BTreeMap::<Location, Vec<KeyBytes>>::new();
+        for key in keys.filter(|key| draft.check_open(Key::new(key)).is_ok()) {
+            if let Some(owner) = legacy_owner(node, Key::new(&key)) {
+                by_owner.entry(owner).or_default().push(key);
+            }
+        }
+        self.failed_at.retain(|_, at| at.elapsed() < PAUSE);
+        for (owner, keys) in by_owner {
+            // A leader without a lease may have old values.
+            let may_call = |draft: &Draft<'_>| Instant::now() < deadline && draft.local.has_lease(draft.epoch());
+            let compare_all = |client: &mut Client| {
+                check_ring(node, &owner, client)?;
+                for key in &keys {
+                    if may_call(draft) {
+                        compare(draft, (client, &owner), Key::new(key))?;
+                    }
+                }
+                Ok(())
+            };
+            if Instant::now() < deadline
+                && !self.failed_at.contains_key(&owner)
+                && let Err(e) = node.member_dialer().call_with_timeouts(TIMEOUTS, StoreSyncClient::new, &owner, compare_all)
+            {
+                debug!("could not compare keys with a legacy node: {e}");
+                if e.is_unreachable() {
+                    node.report_unreachable(&owner, &e);
+                }
+                self.failed_at.insert(owner.clone(), Instant::now());
+            }
+            let owed = keys.into_iter().filter(|key| is_owed(draft, &owner, Key::new(key)));
+            self.missed.extend(owed.take(MAX_MISSED.saturating_sub(self.missed.len())));
+        }
+    }
+}
+
+fn compare(draft: &mut Draft<'_>, (client, owner): (&mut Client, &Location), key: Key<'_>) -> thrift::Result<()> {
+    let (entry, is_owed) = (draft.get(key), is_owed(draft, owner, key));
+    let flat = entry.clone().and_then(|it| it.value).map(|value| to_flat(value, MAX_VALUE));
+    // A value that fits into no message is sent as a deletion.
+    let ours = flat.and_then(Result::ok).map_or_else(Vec::new, |value| value.to_vec());
+    let theirs = if is_owed { Vec::new() } else { client.get(key.bytes.to_vec())? };
+    let mut version = entry.map(|it| it.version);
+    if is_owed || (theirs.is_empty() && !ours.is_empty()) {
+        client.put(key.bytes.to_vec(), ours)?;
+        // A legacy node processes calls in order, so the reply to a ping confirms the put.
+        client.ping()?;
+    } else if theirs != ours && Link::within(&theirs).is_none() {
+        let (version, value) = (*version.insert(draft.next_version()), Some(Value::of(key.bytes, &theirs)));
+        draft.put(key, Entry { version, value });
+    } else if stamp_of(draft, key.bytes).is_none_or(|it| !it.has_expired(draft.time + STAMP_LIFE.as_millis() as i64 / 2)) {
+        return Ok(());
+    }
+    set_stamp(draft, key.bytes, version.map(|version| stamp(owner, version)));
+    Ok(())
+}
+
+/// Returns true if the key has changed since `owner` confirmed it.
+pub(crate) fn is_owed(draft: &Draft<'_>, owner: &Location, key: Key<'_>) -> bool {
+    let confirmed = stamp_of(draft, key.bytes).and_then(|it| it.value);
+    confirmed.as_deref() != draft.get(key).map(|it| stamp(owner, it.version)).as_deref()
+}
+
+fn stamp(owner: &Location, version: i64) -> Vec<u8> {
+    encode(&(owner.name(), version))
+}
+
+/// Returns the key of a key's stamp, unless it cannot have one. Our value always prevails then.
+fn stamp_key(draft: &Draft<'_>, key: &[u8]) -> Option<Vec<u8>> {
+    Some([STAMPS, key].concat()).filter(|it| it.len() <= MAX_KEY && draft.check_open(Key::new(it)).is_ok())
+}
+
+pub(crate) fn stamp_of(draft: &Draft<'_>, key: &[u8]) -> Option<Entry> {
+    draft.get(Key::new(&stamp_key(draft, key)?))
+}
+
+fn set_stamp(draft: &mut Draft<'_>, key: &[u8], stamp: Option<Vec<u8>>) {
+    if let Some(key) = stamp_key(draft, key) {
+        let (version, expiry) = (draft.next_version(), draft.time + STAMP_LIFE.as_millis() as i64);
+        let value = stamp.map(|stamp| Value::of(&key, &stamp).until(Some(expiry)));
+        draft.put(Key::new(&key), Entry { version, value });
+    }
+}
