@@ -12,6 +12,8 @@ and the worker has got past it. Each broken connection can lose one job. More wo
 
 from __future__ import annotations
 
+import random
+import signal
 import subprocess
 import tempfile
 import time
@@ -22,7 +24,7 @@ from pathlib import Path
 
 from hosts import Host
 from queue_processes import Clients
-from servers import Connection, spawn, tool, wait_until
+from servers import Connection, spawn, store_options, tool, wait_until
 
 REDIS, SENTINEL, THRIFT = 6379, 26379, 9900
 PARTITION_SECONDS = 15
@@ -59,7 +61,7 @@ def install_store(machine: Machine, first: Machine, commands: Path) -> None:
     options += f" --redis-sentinel jobs --redis-sentinel-port {SENTINEL}"
     options += " --bootstrap" if machine is first else f" --host {first.address}:{THRIFT} --wait-for-peers"
     server = str(commands.resolve() / "storeserver")
-    machine.commands = [[server, "--data", str(machine.disk), *options.split()]]
+    machine.commands = [[server, "--data", str(machine.disk), *options.split(), *store_options()]]
 
 
 def install_valkey(machine: Machine, first: Machine, _: Path) -> None:
@@ -143,6 +145,9 @@ class Load:
         self.clients.stop(self.worker)
 
 
+Fault = Callable[[list[Machine], Load], None]
+
+
 def kill_master(machines: list[Machine], _: Load) -> None:
     kill([master_of(machines)])
 
@@ -171,8 +176,32 @@ def kill_all(machines: list[Machine], load: Load) -> None:
         machine.start()
 
 
+def disturb_for(minutes: float) -> Fault:
+    """Returns a fault that kills, stops and cuts off one random machine after another."""
+
+    def disturb(machines: list[Machine], load: Load) -> None:
+        end = time.monotonic() + 60 * minutes
+        while time.monotonic() < end:
+            victim, kind = random.choice(machines), random.choice(["kill", "stop", "cut"])
+            with ExitStack() as repair:
+                if kind == "kill":
+                    kill([victim])
+                    repair.callback(victim.start)
+                for process in victim.processes if kind == "stop" else []:
+                    process.send_signal(signal.SIGSTOP)
+                    repair.callback(process.send_signal, signal.SIGCONT)
+                for other in machines if kind == "cut" else []:
+                    if other is not victim:
+                        victim.cut(repair, other)
+                load.run_for(random.uniform(0, 5))
+            wait_until("all machines have the jobs", lambda: all(map(is_replicated, machines)))
+            load.run_until_both_progress()
+
+    return disturb
+
+
 INSTALLERS = {"Store": install_store, "Valkey": install_valkey}
-FAULTS: dict[str, Callable[[list[Machine], Load], None]] = {
+FAULTS: dict[str, Fault] = {
     "Kill the master": kill_master,
     "Partition the master": partition_master,
     "Kill all": kill_all,
@@ -190,7 +219,7 @@ def count_jobs(clients: Clients) -> list[int]:
     return [len(acknowledged), len(lost) - by_pop, by_pop, twice]
 
 
-def measure(library: str, fault: str, system: str, commands: Path, backlog: int) -> list[str]:
+def measure(library: str, fault: Fault, system: str, commands: Path, backlog: int) -> list[str]:
     """Returns the cells of a row. The process must be in its own network."""
     with ExitStack() as stack:
         machines = [Machine(stack, number) for number in (1, 2, 3)]
@@ -205,7 +234,7 @@ def measure(library: str, fault: str, system: str, commands: Path, backlog: int)
         wait_until("all replicas have the backlog", lambda: is_replicated(machines[0]))
         load = Load(clients)
         load.run_until_both_progress()
-        FAULTS[fault](machines, load)
+        fault(machines, load)
         load.run_until_both_progress()
         load.stop()
         clients.run("list")

@@ -49,6 +49,7 @@ def load_scripts(server: Server) -> dict[str, str | None]:
 def main() -> None:
     choices = parser(__doc__)
     choices.add_argument("--data", action="store_true", help="sync every write to disk")
+    choices.add_argument("--nodes", type=int, default=3, help="nodes of the store (default: 3)")
     choices.add_argument("--connections", type=int, default=50, help="connections (default: 50)")
     choices.add_argument("--keys", type=int, default=10_000, help="number of keys (default: 10000)")
     choices.add_argument("--size", type=int, default=100, help="bytes of a value (default: 100)")
@@ -61,7 +62,7 @@ def main() -> None:
     print("| Request | Valkey, per second | Ratio at the first node | Ratio at the last node |")
     print("|---" * 4 + "|")
     with ExitStack() as stack:
-        first, _, last = start_store(stack, options.commands, 3, *ours)
+        first, *_, last = start_store(stack, options.commands, options.nodes, *ours)
         valkey = start_redis(stack, 3, *theirs)[0]
         digests = load_scripts(first) | load_scripts(valkey)
         for name, templates in LOADS.items():

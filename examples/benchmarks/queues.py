@@ -177,8 +177,9 @@ def waiters(options: argparse.Namespace) -> None:
 def faults(options: argparse.Namespace) -> None:
     enter_own_network()
     print_heading("Library", "Fault", "System", *lost_jobs.COLUMNS)
-    for library, fault, system in selected(options, ["BullMQ", "Celery"], lost_jobs.FAULTS, SYSTEMS):
-        cells = lost_jobs.measure(library, fault, system, options.commands, options.backlog)
+    kinds = {"Anything": lost_jobs.disturb_for(options.minutes)} if options.minutes else lost_jobs.FAULTS
+    for library, fault, system in selected(options, ["BullMQ", "Celery"], kinds, SYSTEMS):
+        cells = lost_jobs.measure(library, kinds[fault], system, options.commands, options.backlog)
         print_row(library, fault, system, *cells)
 
 
@@ -190,6 +191,7 @@ def main() -> None:
     choices.add_argument("table", choices=TABLES)
     choices.add_argument("--only", default="", metavar="REGEX", help="measure only the rows that match")
     choices.add_argument("--backlog", type=int, default=100_000, help="jobs that wait (default: 100000)")
+    choices.add_argument("--minutes", type=float, help="in `faults`, cause random ones for this long")
     choices.add_argument("--waiters", type=int, default=10_000, help="idle clients (default: 10000)")
     choices.add_argument("--rounds", type=int, default=3, help="rounds for each row of `speed` (default: 3)")
     choices.add_argument("--seconds", type=float, default=3, help="the length of one run (default: 3)")

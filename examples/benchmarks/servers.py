@@ -110,6 +110,11 @@ def address_for_peers(stack: ExitStack, port: int, round_trip: float) -> str:
     return relay.ADDRESS
 
 
+def store_options() -> list[str]:
+    """Returns the options that all store nodes get."""
+    return ["--one-log"] if os.environ.get("BENCHMARK_LOG") else []
+
+
 def start_store(
     stack: ExitStack,
     commands: Path,
@@ -124,13 +129,12 @@ def start_store(
     `tls` is for the connections of this script, if the options turn TLS on.
     """
     nodes: list[Server] = []
-    has_log = bool(os.environ.get("BENCHMARK_LOG"))
     for _ in range(size):
         thrift, port = free_port(), free_port()
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
-        options += ["--one-log"] if has_log else []
+        options += store_options()
         process = spawn(stack, [*launcher, str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}", tls))
         wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))
@@ -139,7 +143,7 @@ def start_store(
 
 def is_settled(node: Server, size: int) -> bool:
     # A node counts its keys only while no rebalance is running.
-    return Connection(node.port, node.tls).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{size - 1}", ":0"]
+    return Connection(node.port, node.tls).pipeline(["WAIT 0 0", "DBSIZE"]) == [f":{min(size, 3) - 1}", ":0"]
 
 
 def start_redis(
