@@ -8,8 +8,8 @@ use serde_bytes::Bytes;
 use super::account::{Account, Login};
 use super::audit::Audit;
 use super::entry::Entry;
-use super::right::{Right, shown};
 use super::gate::Gate;
+use super::right::{Right, shown};
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::StoreError;
 
@@ -43,8 +43,15 @@ impl Principal {
         let Principal::Client(client) = self else {
             return Vec::new();
         };
-        let entry = client.account.as_ref().map(|(account, _)| account.entry.load());
-        let warrant: Warrant<'_> = (Bytes::new(&client.name), client.login.peer, entry.as_ref().map(|it| it.rights()));
+        let entry = client
+            .account
+            .as_ref()
+            .map(|(account, _)| account.entry.load());
+        let warrant: Warrant<'_> = (
+            Bytes::new(&client.name),
+            client.login.peer,
+            entry.as_ref().map(|it| it.rights()),
+        );
         encode(&warrant)
     }
 
@@ -53,9 +60,18 @@ impl Principal {
         if warrant.is_empty() {
             return Principal::Unrestricted;
         }
-        let (name, peer, rights): Warrant<'_> = decode(warrant).expect("a member has encoded the warrant");
+        let (name, peer, rights): Warrant<'_> =
+            decode(warrant).expect("a member has encoded the warrant");
         let account = rights.map(|rights| Account::new(Entry::with(&rights, name)));
-        Principal::new(name, account, &Login { closer: Weak::new(), peer }, &gate.audit)
+        Principal::new(
+            name,
+            account,
+            &Login {
+                closer: Weak::new(),
+                peer,
+            },
+            &gate.audit,
+        )
     }
 
     pub(super) fn new(

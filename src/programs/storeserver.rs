@@ -7,6 +7,7 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use crate::auth::Users;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::StoreSyncProcessor;
@@ -21,13 +22,12 @@ use crate::service::handler::serve;
 use crate::store::CacheKeys;
 use crate::store::durable::directory::Directory;
 use crate::store::durable::engine::SyncMode;
-use crate::auth::Users;
-use crate::store::work_memory::WorkMemory;
-use crate::store::log_store::{LogStore, Settings};
-use crate::store::stored::Stored;
 use crate::store::durable::provenance::Origin;
+use crate::store::log_store::{LogStore, Settings};
 use crate::store::store::Store;
+use crate::store::stored::Stored;
 use crate::store::thrift_port::StoreHandler;
+use crate::store::work_memory::WorkMemory;
 use crate::sys::{memory_limit, processors};
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{ArgGroup, Parser};
@@ -334,21 +334,38 @@ fn listed_founders(peers: &[Location]) -> Option<usize> {
 }
 
 /// Runs a node whose store is on the log, until it has left the cluster.
-fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (redis, users): (Option<RedisServer>, Option<Users>)) -> Result<(), Error> {
-    let stored = options.data.as_deref().map(|path| Stored::open(path, options.sync_mode()));
-    let (mut stored, mut is_forced) = (stored.transpose()?.unwrap_or_default(), options.force_bootstrap);
+fn run_on_log(
+    options: &Options,
+    memory: &MemoryPlan,
+    mut bind: BindOptions,
+    (redis, users): (Option<RedisServer>, Option<Users>),
+) -> Result<(), Error> {
+    let stored = options
+        .data
+        .as_deref()
+        .map(|path| Stored::open(path, options.sync_mode()));
+    let (mut stored, mut is_forced) = (
+        stored.transpose()?.unwrap_or_default(),
+        options.force_bootstrap,
+    );
     if let (Some(path), Some(name)) = (&options.data, &options.restore_as) {
-        let own = stored.network().filter(|_| stored.origin() == Origin::Original);
+        let own = stored
+            .network()
+            .filter(|_| stored.origin() == Origin::Original);
         refuse_to_convert(options, own)?;
         if stored.assign_to(&format!("{SERVICE}/{name}"))? {
-            info!("opening {} as a node of the separate cluster {name}", path.display());
+            info!(
+                "opening {} as a node of the separate cluster {name}",
+                path.display()
+            );
         }
         // Without a peer, no other directory of the backup can turn up.
         is_forced |= stored.origin() == Origin::OtherCluster && !options.node.names_peers();
     }
     let is_returning = stored.network().is_some();
     // A variable that happens to be exported must not lead a backup into the production cluster.
-    let ignores_peers = (options.restore_as.is_some() || stored.origin() != Origin::Original) && !options.node.names_peers();
+    let ignores_peers = (options.restore_as.is_some() || stored.origin() != Origin::Original)
+        && !options.node.names_peers();
     if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
@@ -357,14 +374,25 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
         node.endpoint().restrict_to(users, &bind)?;
     }
     let limits = options.limits(memory.limit.unwrap_or(usize::MAX));
-    let work_memory = options.max_work_memory.map(|bytes| WorkMemory::limited(bytes, limits.value)).transpose()?;
-    let in_container = memory.container.map(|it| WorkMemory::new(Some(it.work_memory)));
-    let mut peers = if ignores_peers { Vec::new() } else { options.node.peers(&node) };
+    let work_memory = options
+        .max_work_memory
+        .map(|bytes| WorkMemory::limited(bytes, limits.value))
+        .transpose()?;
+    let in_container = memory
+        .container
+        .map(|it| WorkMemory::new(Some(it.work_memory)));
+    let mut peers = if ignores_peers {
+        Vec::new()
+    } else {
+        options.node.peers(&node)
+    };
     let cluster_size = options.cluster_size.map(usize::from);
     let settings = Settings {
         replicas: options.replicas.map(usize::from),
         cache: options.cache_keys()?,
-        work_memory: in_container.or(work_memory).unwrap_or_else(|| WorkMemory::beside(limits.memory)),
+        work_memory: in_container
+            .or(work_memory)
+            .unwrap_or_else(|| WorkMemory::beside(limits.memory)),
         container: memory.container,
         limits,
         max_collection: options.max_value.unwrap_or(DEFAULT_COLLECTION),
@@ -373,7 +401,8 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
         is_forced,
     };
     let store = LogStore::new(node.clone(), settings, stored);
-    cli::end_node_on_signals(&node, || "the other members may lack some of this node's keys".into());
+    let leaving = store.clone();
+    cli::end_node_on_signals(&node, move || leaving.at_risk());
     if is_returning {
         store.find_members(&peers, is_forced)?;
         peers = vec![node.location().clone()];
@@ -388,7 +417,12 @@ fn run_on_log(options: &Options, memory: &MemoryPlan, mut bind: BindOptions, (re
     }
     match served.err().or_else(|| store.log.failure()) {
         Some(failure) if options.data.is_none() && store.local().table.keys() > 0 => {
-            let page = |cursor: &_, range: &_| store.keys.scan_local(cursor, range, true, usize::MAX).map_err(Error::Data);
+            let page = |cursor: &_, range: &_| {
+                store
+                    .keys
+                    .scan_local(cursor, range, true, usize::MAX)
+                    .map_err(Error::Data)
+            };
             Err(rescue::save_keys(&page, node.location(), failure))
         }
         failure => failure.map_or(Ok(()), Err),
@@ -413,8 +447,16 @@ fn run(
         ));
     }
     let mut bind = options.node.bind_options_for_any_threads(PORTS)?;
-    let to_restore = options.data.as_deref().filter(|_| options.restore_as.is_some());
-    refuse_to_convert(options, to_restore.and_then(Directory::cluster_of_original).as_deref())?;
+    let to_restore = options
+        .data
+        .as_deref()
+        .filter(|_| options.restore_as.is_some());
+    refuse_to_convert(
+        options,
+        to_restore
+            .and_then(Directory::cluster_of_original)
+            .as_deref(),
+    )?;
     let users = options.users.load()?;
     let redis = options
         .redis
@@ -460,7 +502,10 @@ fn run(
         store.set_cluster_size(size.into());
     }
     let mut peers = options.node.peers(&node);
-    if !is_recovered && options.cluster_size.is_none() && let Some(listed) = listed_founders(&peers) {
+    if !is_recovered
+        && options.cluster_size.is_none()
+        && let Some(listed) = listed_founders(&peers)
+    {
         store.found_together(listed);
     }
     if let Some(directory) = directory {
@@ -484,9 +529,11 @@ fn run(
         None => serve(),
     };
     match served.err().or_else(|| handler.failure()) {
-        Some(failure) if handler.volatile_keys() > 0 => {
-            Err(rescue::save_keys(&|cursor, range| handler.local_page(cursor, range), node.location(), failure))
-        }
+        Some(failure) if handler.volatile_keys() > 0 => Err(rescue::save_keys(
+            &|cursor, range| handler.local_page(cursor, range),
+            node.location(),
+            failure,
+        )),
         failure => failure.map_or(Ok(()), Err),
     }
 }

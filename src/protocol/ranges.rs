@@ -157,7 +157,10 @@ mod tests {
                 for point in points.into_iter().chain([3, 7]) {
                     let (a, b) = (one.contains(&point), other.contains(&point));
                     let found = [left | right, left & right, left - right];
-                    assert_eq!(found.map(|it| it.contains(point)), [a || b, a && b, a && !b]);
+                    assert_eq!(
+                        found.map(|it| it.contains(point)),
+                        [a || b, a && b, a && !b]
+                    );
                 }
                 assert_eq!(&(left - right) | &(left & right), *left);
             }
@@ -179,6 +182,10 @@ mod tests {
                 assert_eq!(ranges.contains(point), owns);
             }
         }
-        assert!(Ranges::of_placement(&placement, 5).iter().all(Ranges::is_all));
+        assert!(
+            Ranges::of_placement(&placement, 5)
+                .iter()
+                .all(Ranges::is_all)
+        );
     }
 }

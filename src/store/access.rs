@@ -7,8 +7,8 @@ use std::time::Duration;
 
 pub(crate) use super::client_reads::walk::Walk;
 pub(crate) use super::cluster::situation::Situation;
-pub(crate) use super::replica_reads::Purpose;
 use super::consensus::LeaseStatus;
+pub(crate) use super::replica_reads::Purpose;
 use super::replica_reads::{Answer, ForwardedRead};
 pub(crate) use super::storage::notices::RENEWAL as NOTICE_RENEWAL;
 use super::store::Store;

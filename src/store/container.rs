@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::storage::memory::MemoryBudget;
 use super::table::Table;
-use crate::base::shutdown::Shutdown;
-use crate::sys::anonymous_memory;
 use super::work_memory::{WRITE_COPIES, WorkMemory};
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::base::shutdown::Shutdown;
+use crate::sys::anonymous_memory;
 
 const MIB: usize = 1 << 20;
 
@@ -150,7 +150,11 @@ impl Container {
 }
 
 /// Adapts the memory limits to the room in the node's container, if it has one, until the store stops.
-pub(super) fn gauge(stopped: &Shutdown, (memory, table): (&MemoryBudget, &Table), work_memory: &WorkMemory) {
+pub(super) fn gauge(
+    stopped: &Shutdown,
+    (memory, table): (&MemoryBudget, &Table),
+    work_memory: &WorkMemory,
+) {
     while let Some(container) = memory.container()
         && !stopped.is_requested()
     {

@@ -84,7 +84,12 @@ impl DirectoryClaim {
     }
 
     pub fn of(id: u64, path: &Path, former: Former) -> DirectoryClaim {
-        DirectoryClaim { id, began: Instant::now(), path: path.into(), former }
+        DirectoryClaim {
+            id,
+            began: Instant::now(),
+            path: path.into(),
+            former,
+        }
     }
 
     /// Returns the node id, as the reply to `stats` has it.
@@ -171,7 +176,11 @@ impl DirectoryClaim {
     /// Checks that a peer does not belong to another cluster. Joining that cluster would remove the
     /// directory's keys, because that cluster does not have them.
     fn check_cluster(&self, answer: &Answer) -> Result<(), Error> {
-        let (own, peer, found) = (&self.former.network, &answer.address, &*answer.gossip.network);
+        let (own, peer, found) = (
+            &self.former.network,
+            &answer.address,
+            &*answer.gossip.network,
+        );
         // The slash introduces the cluster's id. A name without an id does not identify a cluster.
         if found.contains('/') && found != own {
             return Err(Error::Data(format!(
@@ -203,11 +212,15 @@ impl DirectoryClaim {
 
     /// Asks each new member for its node id until the store stops. Fails if an older process has the same id, and
     /// this node must then leave.
-    pub fn watch_members(&self, node: &Node, stopped: &Shutdown, stats_of: impl Fn(&Location) -> Option<NodeStats> + Sync) -> Result<(), Error> {
+    pub fn watch_members(
+        &self,
+        node: &Node,
+        stopped: &Shutdown,
+        stats_of: impl Fn(&Location) -> Option<NodeStats> + Sync,
+    ) -> Result<(), Error> {
         let mut asked: BTreeSet<ProcessId> = BTreeSet::new();
         while !stopped.is_requested() {
-            let mut members: Vec<ProcessId> =
-                node.snapshot().live.iter().map(Into::into).collect();
+            let mut members: Vec<ProcessId> = node.snapshot().live.iter().map(Into::into).collect();
             asked.retain(|member| members.contains(member));
             members.retain(|member| {
                 let is_other = member.location != *node.location();

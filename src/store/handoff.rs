@@ -19,6 +19,8 @@ use crate::sys::Instant;
 /// How often a leaving node looks whether the others have its keys.
 const POLL: Duration = Duration::from_millis(10);
 
+const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A leaving node gives up when it has not served for this long.
 const ALONE_TIME: Duration = Duration::from_secs(5);
 
@@ -39,25 +41,58 @@ impl LogStore {
     /// Fails if the node gives up while it may have the only copies of some keys.
     pub fn leave(&self) -> Result<(), Error> {
         let first = self.local().epoch();
-        let keys = self.local().table.keys().max(usize::from(!self.log.end().tail.is_empty()));
+        let keys = self.local().table.keys();
         self.node.leave();
-        first.map_or(Ok(()), |first| Handoff { store: self, first, keys }.wait())
+        first.map_or(Ok(()), |first| {
+            Handoff {
+                store: self,
+                first,
+                keys,
+            }
+            .wait()
+        })
+    }
+
+    /// Says what would be lost if the process exited now.
+    pub fn at_risk(&self) -> String {
+        let keys = counted(self.local().table.keys(), "key");
+        match self.local().epoch().map_or(1, |it| it.fewest_holders) {
+            ..=1 => format!("no other node holds the {keys} here"),
+            holders => format!(
+                "{keys} will be missing one of {holders} replicas until the cluster has rebalanced"
+            ),
+        }
     }
 }
 
 impl Handoff<'_> {
     fn wait(&self) -> Result<(), Error> {
-        let (store, began, mut served_at) = (self.store, Instant::now(), Instant::now());
+        let (store, began) = (self.store, Instant::now());
+        let (mut served_at, mut logged_at) = (began, began);
         while let (Some(status), Some(epoch)) = (store.lease_status(), store.local().epoch()) {
-            let asked_at = store.log.holders.answers.last_copy().map_or(began, |at| at.max(began));
+            let asked_at = store
+                .log
+                .holders
+                .answers
+                .last_copy()
+                .map_or(began, |at| at.max(began));
             match store.members.wait() {
                 Some(Wait::OutOfService) if is_any_serving(&store.node) => {
-                    info!("skipping the handoff, because the cluster has already continued without this node");
+                    info!(
+                        "skipping the handoff, because the cluster has already continued without this node"
+                    );
                     return Ok(());
                 }
-                Some(Wait::OutOfService) => return self.give_up("this node is out of service, and no other serves"),
-                Some(Wait::SecondStore) => return self.give_up("this node belongs to a second store"),
-                _ if epoch.seat.is_none() && !self.first.held.is_empty() && !self.has_moved(&epoch) => {
+                Some(Wait::OutOfService) => {
+                    return self.give_up("this node is out of service, and no other serves");
+                }
+                Some(Wait::SecondStore) => {
+                    return self.give_up("this node belongs to a second store");
+                }
+                _ if epoch.seat.is_none()
+                    && !self.first.held.is_empty()
+                    && !self.has_moved(&epoch) =>
+                {
                     return self.give_up("the other members have continued without this node");
                 }
                 _ if epoch.held.is_empty() && epoch.seat != Some(epoch.layout.leader) => break,
@@ -69,18 +104,31 @@ impl Handoff<'_> {
                     return Ok(());
                 }
                 _ if self.is_last(&status) => return self.end_as_last_node(&epoch),
-                Some(wait) if served_at.elapsed() > ALONE_TIME => return self.give_up(&wait.to_string()),
+                Some(wait) if served_at.elapsed() > ALONE_TIME => {
+                    return self.give_up(&wait.to_string());
+                }
                 Some(_) => (),
                 None if asked_at.elapsed() > IDLE_TIME => {
-                    return self.give_up("no member has copied a key from this node for ten minutes");
+                    return self
+                        .give_up("no member has copied a key from this node for ten minutes");
                 }
                 None => served_at = Instant::now(),
+            }
+            if logged_at.elapsed() > LOG_INTERVAL {
+                logged_at = Instant::now();
+                info!(
+                    "handoff: the other members are copying this node's {}",
+                    counted(self.keys, "key")
+                );
             }
             if store.log.stopped.wait_for(POLL) {
                 return Ok(());
             }
         }
-        info!("handoff complete: the other members now hold this node's {}", counted(self.keys, "key"));
+        info!(
+            "handoff complete: the other members now hold this node's {}",
+            counted(self.keys, "key")
+        );
         Ok(())
     }
 
@@ -92,18 +140,26 @@ impl Handoff<'_> {
     /// Returns true if all members are leaving. The last of them may find no majority that says so.
     fn is_last(&self, status: &LeaseStatus) -> bool {
         let (node, members) = (&self.store.node, &status.configuration.members);
-        let have_left = node.snapshot().live.is_empty() && !members.iter().any(|it| node.is_down(&it.node.location));
-        status.configuration.placement().is_empty() || (have_left && self.store.members.wait().is_some())
+        let have_left = node.snapshot().live.is_empty()
+            && !members.iter().any(|it| node.is_down(&it.node.location));
+        status.configuration.placement().is_empty()
+            || (have_left && self.store.members.wait().is_some())
     }
 
     fn end_as_last_node(&self, epoch: &Epoch) -> Result<(), Error> {
         if self.store.node.has_legacy() {
-            info!("handoff complete: {}", counted(self.store.legacy.hand_over(epoch)?, "key"));
+            info!(
+                "handoff complete: {}",
+                counted(self.store.legacy.hand_over(epoch)?, "key")
+            );
             return Ok(());
         }
         let keys = counted(self.keys, "key");
         // If a member is down, the operator expects the cluster to go on.
-        if let Some(member) = self.first.locations().find(|it| self.store.node.is_down(it))
+        if let Some(member) = self
+            .first
+            .locations()
+            .find(|it| self.store.node.is_down(it))
             && self.keys > 0
         {
             return Err(Error::Data(format!(
@@ -112,14 +168,20 @@ impl Handoff<'_> {
         } else if self.is_durable() {
             warn!("this was the last node of its cluster; its data directory keeps {keys}");
         } else if self.keys > 0 {
-            warn!("this was the last node of its cluster and it has no data directory, so the cluster has lost {keys}");
+            warn!(
+                "this was the last node of its cluster and it has no data directory, so the cluster has lost {keys}"
+            );
         }
         Ok(())
     }
 
     fn give_up(&self, why: &str) -> Result<(), Error> {
-        let text = format!("the handoff of {} is not complete: {why}", counted(self.keys, "key"));
-        if self.keys > 0 && self.may_have_only_copy() {
+        let text = format!(
+            "the handoff of {} is not complete: {why}",
+            counted(self.keys, "key")
+        );
+        let has_keys = self.keys > 0 || !self.store.log.end().tail.is_empty();
+        if has_keys && self.may_have_only_copy() {
             return Err(Error::Data(text));
         }
         warn!("{text}");
@@ -130,10 +192,17 @@ impl Handoff<'_> {
     /// reach each other would lose all keys without reporting a failure.
     fn may_have_only_copy(&self) -> bool {
         let (store, first, wait) = (self.store, &self.first, self.store.members.wait());
-        let is_awaited = |at: &Location| matches!(&wait, Some(Wait::Majority(voters)) if voters.contains(at));
-        let is_reached = |at: &Location| at != store.node.location() && !store.node.is_down(at) && !is_awaited(at);
-        let others = first.locations().zip(&first.layout.shares).filter(|(at, _)| is_reached(at));
-        let is_on_its_own = wait == Some(Wait::SecondStore) || (wait == Some(Wait::OutOfService) && !self.is_durable());
+        let is_awaited =
+            |at: &Location| matches!(&wait, Some(Wait::Majority(voters)) if voters.contains(at));
+        let is_reached = |at: &Location| {
+            at != store.node.location() && !store.node.is_down(at) && !is_awaited(at)
+        };
+        let others = first
+            .locations()
+            .zip(&first.layout.shares)
+            .filter(|(at, _)| is_reached(at));
+        let is_on_its_own = wait == Some(Wait::SecondStore)
+            || (wait == Some(Wait::OutOfService) && !self.is_durable());
         is_on_its_own || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&first.held)
     }
 

@@ -6,33 +6,33 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::consensus::layout::Offer;
-use super::consensus::{Agreement, Consensus, LeaseStatus};
 use super::CacheKeys;
 use super::client_reads::lister::Lister;
+use super::consensus::layout::Offer;
+use super::consensus::{Agreement, Consensus, LeaseStatus};
 use super::container::{Container, gauge};
+use super::directory_claim::DirectoryClaim;
 use super::keys::{self, Keys, Legacy, Watches};
 use super::large_values::uploads::Uploads;
-use super::traffic::Traffic;
 use super::local::{Local, NodeRecord};
-use super::directory_claim::DirectoryClaim;
-use super::stored::Stored;
 use super::log::Log;
 use super::members::Members;
 use super::moves::{self, Progress};
 use super::storage::memory::MemoryBudget;
+use super::stored::Stored;
 use super::table::{Count, Table};
-use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::databases::DATABASES;
-use crate::sys::Instant;
+use super::traffic::Traffic;
 use super::work_memory::WorkMemory;
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::Node;
 use crate::protocol::PROTOCOL;
+use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{MAX_COLLECTION, StoreLimits};
 use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::written_at;
+use crate::sys::Instant;
 
 /// How often a node looks for another store, and for changes of its record.
 const UPKEEP: Duration = Duration::from_millis(500);
@@ -100,10 +100,28 @@ impl LogStore {
         if let Some(container) = settings.container {
             local.memory.fit_into(container);
         }
-        let own = (node.clone(), agreement.clone(), Offer { replicas: settings.replicas, ..Offer::default() });
+        let own = (
+            node.clone(),
+            agreement.clone(),
+            Offer {
+                replicas: settings.replicas,
+                ..Offer::default()
+            },
+        );
         let log = Log::new(own, local, (disk, stored.end), keys::NATIVE);
-        let members = Members::new(node.clone(), log.clone(), agreement.clone(), settings.cluster_size, stored.record.restored_in);
-        let consensus = Consensus::new(node.clone(), agreement, members.clone(), log.stopped.clone());
+        let members = Members::new(
+            node.clone(),
+            log.clone(),
+            agreement.clone(),
+            settings.cluster_size,
+            stored.record.restored_in,
+        );
+        let consensus = Consensus::new(
+            node.clone(),
+            agreement,
+            members.clone(),
+            log.stopped.clone(),
+        );
         if let Some(file) = promises {
             consensus.use_file(file, settings.is_forced && is_returning);
         }
@@ -111,7 +129,9 @@ impl LogStore {
         log.start(move || advancing.upgrade().iter().for_each(|it| it.advance()));
         let (keys, local) = (Keys(log.clone()), log.local.clone());
         let max_collection = settings.max_collection.min(MAX_COLLECTION);
-        let uploads = Uploads::new(local.limits.value, move |key, link| local.check_upload(key, link, max_collection));
+        let uploads = Uploads::new(local.limits.value, move |key, link| {
+            local.check_upload(key, link, max_collection)
+        });
         LogStore {
             watches: Arc::new(Watches::new(&node, keys.clone())),
             lister: Arc::new(Lister::new(keys.clone())),
@@ -143,15 +163,24 @@ impl LogStore {
         self.legacy.on_ring_change();
         self.spawn("legacy", |store| store.legacy.sweep());
         self.spawn("mover", |store| moves::run(&store.log, &store.received));
-        self.spawn("expiry", |store| keys::sweep(&store.log, || store.uploads.drop_idle()));
+        self.spawn("expiry", |store| {
+            keys::sweep(&store.log, || store.uploads.drop_idle())
+        });
         if self.local().memory.limit().is_some() {
             self.spawn("eviction", |store| keys::evict(&store.log, &store.cache));
-            self.spawn("memory", |store| gauge(&store.log.stopped, store.memory(), &store.work_memory));
+            self.spawn("memory", |store| {
+                gauge(&store.log.stopped, store.memory(), &store.work_memory)
+            });
         }
         if Traffic::is_sampled(self.node.endpoint()) {
-            self.spawn("traffic", |store| store.traffic.run(&store.node, &store.log.stopped, store.memory()));
+            self.spawn("traffic", |store| {
+                store
+                    .traffic
+                    .run(&store.node, &store.log.stopped, store.memory())
+            });
         }
-        self.consensus.begin(ProcessId::from(&self.node.snapshot().own), false);
+        self.consensus
+            .begin(ProcessId::from(&self.node.snapshot().own), false);
         self.spawn("consensus", |store| store.consensus.run());
     }
 
@@ -170,7 +199,9 @@ impl LogStore {
     /// Fails as [`DirectoryClaim::check`] does, or if this node would deny a member.
     pub fn find_members(&self, peers: &[Location], is_forced: bool) -> Result<(), Error> {
         let claim = self.claim.as_ref().expect("the node has a directory");
-        let mut seeds = claim.check(&self.node, peers, is_forced, |peer| self.check_store_of(peer))?;
+        let mut seeds = claim.check(&self.node, peers, is_forced, |peer| {
+            self.check_store_of(peer)
+        })?;
         seeds.extend(peers.iter().cloned());
         seeds.remove(self.node.location());
         let seeds = Vec::from_iter(seeds);
@@ -180,7 +211,9 @@ impl LogStore {
 
     /// Makes the node leave if its directory is a copy of a running node's.
     fn watch_for_twin(&self) {
-        let watch = |claim: &DirectoryClaim| claim.watch_members(&self.node, &self.log.stopped, |at| self.stats_of(at));
+        let watch = |claim: &DirectoryClaim| {
+            claim.watch_members(&self.node, &self.log.stopped, |at| self.stats_of(at))
+        };
         if let Some(Err(twin)) = self.claim.as_deref().map(watch) {
             self.log.fail(twin);
         }
@@ -191,10 +224,21 @@ impl LogStore {
         let mut saved = None;
         while !self.log.stopped.is_requested() {
             let (trust, skew) = (self.node.trust().adopted(), self.node.host_skew());
-            let record = NodeRecord { trust, skew, ..NodeRecord::clone(&self.record) };
-            if let Some(disk) = self.log.disk.as_ref().filter(|_| saved.as_ref() != Some(&record)) {
+            let record = NodeRecord {
+                trust,
+                skew,
+                ..NodeRecord::clone(&self.record)
+            };
+            if let Some(disk) = self
+                .log
+                .disk
+                .as_ref()
+                .filter(|_| saved.as_ref() != Some(&record))
+            {
                 // A full disk takes the record later.
-                let written = record.write(&disk.path).inspect_err(|e| debug!("cannot save the node's record: {e}"));
+                let written = record
+                    .write(&disk.path)
+                    .inspect_err(|e| debug!("cannot save the node's record: {e}"));
                 saved = written.ok().map(|()| record);
             }
             self.look_for_first_store();
@@ -215,7 +259,11 @@ impl LogStore {
     /// Applies the frames of the tail, which may have been acknowledged elsewhere. Call this only after
     /// [`stop`](LogStore::stop), to save the keys.
     pub fn salvage_tail(&self) {
-        self.log.end().tail.iter().for_each(|frame| self.local().catch_up(frame));
+        self.log
+            .end()
+            .tail
+            .iter()
+            .for_each(|frame| self.local().catch_up(frame));
     }
 
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {
@@ -239,9 +287,15 @@ impl LogStore {
         loop {
             local.check_serving()?;
             local.wait_until_applied(local.read().arrived, deadline)?;
-            let epoch = local.epoch().ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
+            let epoch = local
+                .epoch()
+                .ok_or(RefusalKind::Unavailable.because("this node is joining"))?;
             let counts = self.log.holders.count((&epoch, local.applied()));
-            if counts.is_ok() || !epoch.closed.is_empty() || Instant::now() > deadline || self.log.stopped.wait_for(RETRY) {
+            if counts.is_ok()
+                || !epoch.closed.is_empty()
+                || Instant::now() > deadline
+                || self.log.stopped.wait_for(RETRY)
+            {
                 return counts;
             }
         }

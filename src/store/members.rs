@@ -33,7 +33,10 @@ pub(crate) enum Wait {
     /// See [`rivals`](super::rivals).
     SecondStore,
     /// Only this many of the nodes that must found the store together have met.
-    Founders { met: usize, needed: usize },
+    Founders {
+        met: usize,
+        needed: usize,
+    },
     /// A majority needs some of these voters.
     Majority(Vec<Location>),
     /// These nodes may have the only copies of the last writes.
@@ -53,11 +56,15 @@ impl fmt::Display for Wait {
             }
             Wait::Founders { met, needed } => {
                 let missing = counted(needed - met, "more node");
-                return write!(f, 
-"the store has {met} of the {needed} nodes in its list of peers or --cluster-size; start {missing} \
-                     with the same peers");
+                return write!(
+                    f,
+                    "the store has {met} of the {needed} nodes in its list of peers or --cluster-size; start {missing} \
+                     with the same peers"
+                );
             }
-            Wait::Majority(members) => ("this node cannot reach a majority of the members", members),
+            Wait::Majority(members) => {
+                ("this node cannot reach a majority of the members", members)
+            }
             Wait::Holders(members) => ("all replicas of some keys are out of reach", members),
         };
         let names = Vec::from_iter(members.iter().map(Location::name)).join(", ");
@@ -92,9 +99,22 @@ pub(crate) struct Members {
 }
 
 impl Members {
-    pub fn new(node: Node, log: Arc<Log>, agreement: Arc<Agreement>, cluster_size: usize, restored_in: Option<u64>) -> Arc<Members> {
+    pub fn new(
+        node: Node,
+        log: Arc<Log>,
+        agreement: Arc<Agreement>,
+        cluster_size: usize,
+        restored_in: Option<u64>,
+    ) -> Arc<Members> {
         let state = Mutex::default();
-        Arc::new(Members { node, log, agreement, cluster_size, restored_in, state })
+        Arc::new(Members {
+            node,
+            log,
+            agreement,
+            cluster_size,
+            restored_in,
+            state,
+        })
     }
 
     /// Lets this node found a store, as soon as this many empty nodes have met. Unless it `is_first`, it has joined
@@ -134,7 +154,8 @@ impl Members {
     /// Returns true if every key has its replicas, and no change of the members is due. An operator takes that as
     /// permission to stop the next node.
     pub fn is_settled(&self) -> bool {
-        let (Some(status), Some(epoch)) = (self.agreement.lease_status(), self.log.local.epoch()) else {
+        let (Some(status), Some(epoch)) = (self.agreement.lease_status(), self.log.local.epoch())
+        else {
             return false;
         };
         let live = self.node.snapshot().live;
@@ -181,7 +202,10 @@ impl Members {
         let configuration = &status.configuration;
         if let Some(layout) = &configuration.layout {
             let leader = &configuration.members[layout.leader].node.location;
-            info!("epoch {} of the log begins after frame {}, led by {leader}", configuration.id.epoch, layout.cut);
+            info!(
+                "epoch {} of the log begins after frame {}, led by {leader}",
+                configuration.id.epoch, layout.cut
+            );
         }
     }
 }
@@ -220,7 +244,11 @@ impl Host for Members {
 
     /// The configuration of a restored backup still has the addresses of the original cluster.
     fn may_call(&self, peer: &Location) -> bool {
-        let epoch = || self.agreement.lease_status().map(|it| it.configuration.id.epoch);
+        let epoch = || {
+            self.agreement
+                .lease_status()
+                .map(|it| it.configuration.id.epoch)
+        };
         self.restored_in.is_none() || epoch() > self.restored_in || self.node.ring().contains(peer)
     }
 
@@ -228,7 +256,12 @@ impl Host for Members {
         let Some(status) = self.agreement.lease_status() else {
             return false;
         };
-        let gone = Vec::from_iter(status.unreached.iter().filter(|it| it.location == *location));
+        let gone = Vec::from_iter(
+            status
+                .unreached
+                .iter()
+                .filter(|it| it.location == *location),
+        );
         if !gone.is_empty() {
             warn!(
                 "continuing without {location}, because an operator declared it gone. Keys that only this \
@@ -248,7 +281,10 @@ impl Host for Members {
         if self.log.claim().epoch != before {
             // Versions and expiry times come from this clock from now on.
             self.node.establish_time();
-            self.agreement.lease_status().as_deref().map(Members::log_epoch);
+            self.agreement
+                .lease_status()
+                .as_deref()
+                .map(Members::log_epoch);
         }
     }
 

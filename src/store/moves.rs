@@ -37,7 +37,11 @@ pub(crate) type Progress = AtomicUsize;
 pub(crate) fn run(log: &Log, received: &Progress) {
     let mut tidied = None;
     while let Some((epoch, chore)) = log.next_chore(tidied) {
-        let mover = Mover { log, epoch: &epoch, received };
+        let mover = Mover {
+            log,
+            epoch: &epoch,
+            received,
+        };
         let done = match chore {
             Chore::Move(ranges) => mover.copy_while_running(&ranges),
             Chore::CopySealed(copy) => mover.copy_sealed(&copy),
@@ -75,7 +79,10 @@ impl Mover<'_> {
     }
 
     fn copy_sealed(&self, copy: &SealedCopy) -> Result<(), StoreError> {
-        info!("copying the keys that only {} holds, before the store goes on", copy.from);
+        info!(
+            "copying the keys that only {} holds, before the store goes on",
+            copy.from
+        );
         let Some(until) = copy.until else {
             self.copy(&copy.from, &copy.ranges)?;
             self.log.on_copied(self.epoch, &copy.ranges);
@@ -123,20 +130,33 @@ impl Mover<'_> {
     }
 
     /// Returns the part of these ranges, which lie in one stripe, in which the holder may have other rows.
-    fn compare(&self, holder: &Location, ranges: &Ranges, stripe: usize) -> Result<Ranges, StoreError> {
+    fn compare(
+        &self,
+        holder: &Location,
+        ranges: &Ranges,
+        stripe: usize,
+    ) -> Result<Ranges, StoreError> {
         let (local, mut differing) = (&self.log.local, ranges.clone());
         let (mut first, last) = (stripe * BUCKETS, (stripe + 1) * BUCKETS);
         while first < last && !ranges.is_empty() {
-            let own = local.table.digests(first..last, |key| ranges.contains(key.point));
+            let own = local
+                .table
+                .digests(first..last, |key| ranges.contains(key.point));
             if own.buckets.is_empty() {
                 first = own.end;
                 continue;
             }
-            let topic = Topic::Digests { ranges: ranges.clone(), first, end: own.end };
+            let topic = Topic::Digests {
+                ranges: ranges.clone(),
+                first,
+                end: own.end,
+            };
             let Answer::Digests { end, buckets } = self.ask(local.applied(), holder, topic)? else {
                 return Err(misfit());
             };
-            let same = buckets.iter().filter(|(bucket, digest)| own.buckets.get(bucket) == Some(digest));
+            let same = buckets
+                .iter()
+                .filter(|(bucket, digest)| own.buckets.get(bucket) == Some(digest));
             differing -= &Ranges::of_ascending(same.map(|(bucket, _)| points_in(*bucket)));
             first = end.max(first + 1);
         }
@@ -147,11 +167,19 @@ impl Mover<'_> {
         let (mut cursor, mut last) = (None, 0);
         loop {
             // The copy is done only when a snapshot has it.
-            if let Some(reason) = self.log.disk.as_ref().and_then(|it| it.full(&self.log.local)) {
+            if let Some(reason) = self
+                .log
+                .disk
+                .as_ref()
+                .and_then(|it| it.full(&self.log.local))
+            {
                 return Err(RefusalKind::OutOfSpace.because(reason));
             }
             let count = self.log.local.copy_page(self.epoch, ranges, |applied| {
-                let topic = Topic::Rows { ranges: ranges.clone(), after: cursor.take() };
+                let topic = Topic::Rows {
+                    ranges: ranges.clone(),
+                    after: cursor.take(),
+                };
                 let Answer::Rows { rows, next, until } = self.ask(applied, holder, topic)? else {
                     return Err(misfit());
                 };
@@ -176,7 +204,10 @@ impl Mover<'_> {
         if let Some(link) = link {
             let mut assembly = Assembly::new(link);
             while let Some(first) = assembly.next() {
-                let piece = self.log.holders.bytes(self.epoch, holder, Topic::Piece(link.id, first))?;
+                let piece =
+                    self.log
+                        .holders
+                        .bytes(self.epoch, holder, Topic::Piece(link.id, first))?;
                 assembly.add(&piece).map_err(|_| misfit())?;
             }
             let content = Attachment::of(Arc::new(assembly.finish().map_err(|_| misfit())?));

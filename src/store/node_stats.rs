@@ -3,12 +3,12 @@
 use serde_json::Value;
 
 use super::consensus::LeaseStatus;
+use super::table::Table;
 use super::traffic::redis_stats;
-use crate::diststore as wire;
 use crate::auth::Right;
 use crate::base::error::Error;
+use crate::diststore as wire;
 use crate::node::Node;
-use super::table::Table;
 use crate::protocol::placement::Key;
 use crate::rpc::caller;
 use crate::status::key::KeyStatus;
@@ -39,17 +39,29 @@ pub(super) fn key_page(node: &Node, key: &[u8]) -> Result<Value, Error> {
 }
 
 /// Returns a sentence for each of this node's largest collections that are near their limit of `max` bytes.
-pub(super) fn size_warnings(table: &Table, max: usize, is_own: impl Fn(Key<'_>) -> bool) -> Vec<String> {
+pub(super) fn size_warnings(
+    table: &Table,
+    max: usize,
+    is_own: impl Fn(Key<'_>) -> bool,
+) -> Vec<String> {
     let large = table.large.above(max / 5 * 4);
-    let own = large.iter().map(|(size, key)| (size, Key::new(key))).filter(|(_, key)| is_own(*key));
+    let own = large
+        .iter()
+        .map(|(size, key)| (size, Key::new(key)))
+        .filter(|(_, key)| is_own(*key));
     let warning = |(size, key)| {
-        format!("holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value")
+        format!(
+            "holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value"
+        )
     };
     own.take(MAX_WARNINGS).map(warning).collect()
 }
 
 /// Answers `stats` with what the caller may know. Any user gets what clients need for their locks and scans.
-pub(super) fn for_caller(is_detailed: bool, read: impl FnOnce() -> wire::NodeStats) -> thrift::Result<wire::NodeStats> {
+pub(super) fn for_caller(
+    is_detailed: bool,
+    read: impl FnOnce() -> wire::NodeStats,
+) -> thrift::Result<wire::NodeStats> {
     if is_detailed {
         caller::check("the status", Right::Monitor).map_err(String::from)?;
     }
@@ -71,7 +83,11 @@ pub(super) fn for_caller(is_detailed: bool, read: impl FnOnce() -> wire::NodeSta
 
 /// Returns the statistics about the node's ports, certificates, users, faults and voters. `is_detailed` adds those
 /// that take longer.
-pub(super) fn of_node(node: &Node, status: Option<&LeaseStatus>, is_detailed: bool) -> wire::NodeStats {
+pub(super) fn of_node(
+    node: &Node,
+    status: Option<&LeaseStatus>,
+    is_detailed: bool,
+) -> wire::NodeStats {
     let (endpoint, tls) = (node.endpoint(), node.tls_status());
     let expires = tls.as_ref().and_then(|tls| tls.expires);
     let (denials, mut cut_links) = (node.denials(), node.cut_links());
@@ -83,15 +99,28 @@ pub(super) fn of_node(node: &Node, status: Option<&LeaseStatus>, is_detailed: bo
         superseded: Some(0),
         cut_links: Some(cut_links.iter().map(Into::into).collect()),
         stops_on_split: Some(true),
-        out_of_service: Some(faults.map(|(member, fault)| (member.to_string(), fault)).collect()),
+        out_of_service: Some(
+            faults
+                .map(|(member, fault)| (member.to_string(), fault))
+                .collect(),
+        ),
         fault: node.fault(),
         certificate_expires_at: expires.map(|seconds| seconds as i64 * 1_000),
         tls_warnings: tls.map(|tls| tls.warnings),
         users_digest: Some(users.map(|users| users.digest()).unwrap_or_default()),
-        access_warnings: Some(denials.into_values().chain(endpoint.access_warnings()).collect()),
+        access_warnings: Some(
+            denials
+                .into_values()
+                .chain(endpoint.access_warnings())
+                .collect(),
+        ),
         denials: Some(endpoint.gate.audit.recent()),
         redis_refusals: Some(endpoint.redis_errors.recent()),
-        redis: if is_detailed { redis_stats(endpoint) } else { None },
+        redis: if is_detailed {
+            redis_stats(endpoint)
+        } else {
+            None
+        },
         program: Some(env!("CARGO_PKG_VERSION").into()),
         ..status.map(|it| votes(node, it)).unwrap_or_default()
     }

@@ -221,7 +221,9 @@ impl Restart {
         let mut seeds = BTreeSet::new();
         if self.is_returning() {
             let is_forced = self.view.rebalance().is_forced();
-            seeds = claim.check(&self.view.node, peers, is_forced, |peer| self.view.check_store_of(peer))?;
+            seeds = claim.check(&self.view.node, peers, is_forced, |peer| {
+                self.view.check_store_of(peer)
+            })?;
             self.view.node.set_returning();
         }
         seeds.extend(peers.iter().cloned());

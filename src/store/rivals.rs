@@ -26,7 +26,10 @@ impl LogStore {
 
     /// Fails if the node at `peer` belongs to another store than this node's directory. Blocks for one call.
     pub(super) fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
-        if self.stats_of(peer).is_some_and(|it| self.is_other_store(&it)) {
+        if self
+            .stats_of(peer)
+            .is_some_and(|it| self.is_other_store(&it))
+        {
             return Err(Error::Data(format!(
                 "{peer} belongs to another store of the same name, which was founded without this node's data \
                  directory. The directory may have the only copies of its keys; stop that store first"
@@ -37,20 +40,31 @@ impl LogStore {
 
     /// Asks the nodes that may know of an earlier store, and stops serving if one does. Blocks for a few calls.
     pub(super) fn look_for_first_store(&self) {
-        let Some(status) = self.lease_status().filter(|_| !self.members.is_second_store()) else {
+        let Some(status) = self
+            .lease_status()
+            .filter(|_| !self.members.is_second_store())
+        else {
             return;
         };
         let (node, configuration) = (&self.node, &status.configuration);
         let (ring, is_small) = (node.ring(), configuration.voters().count() < ESTABLISHED);
-        let is_member = |at: &Location| configuration.members.iter().any(|it| it.node.location == *at);
+        let is_member = |at: &Location| {
+            configuration
+                .members
+                .iter()
+                .any(|it| it.node.location == *at)
+        };
         let may_yield = is_small && status.is_founder() && node.heeds_foreign_callers();
         let caller = node.take_foreign_caller().filter(|_| may_yield);
-        let others = ring.nodes().filter(|at| *at != node.location() && !node.is_legacy(at) && (is_small || !is_member(at)));
+        let others = ring.nodes().filter(|at| {
+            *at != node.location() && !node.is_legacy(at) && (is_small || !is_member(at))
+        });
         let proves = |peer: &&Location| {
-            self.stats_of(peer).is_some_and(|theirs| match self.is_other_store(&theirs) {
-                true => comes_first(&theirs, &status),
-                false => theirs.is_second_store == Some(true) && is_member(peer),
-            })
+            self.stats_of(peer)
+                .is_some_and(|theirs| match self.is_other_store(&theirs) {
+                    true => comes_first(&theirs, &status),
+                    false => theirs.is_second_store == Some(true) && is_member(peer),
+                })
         };
         if let Some(peer) = caller.iter().chain(others).find(proves) {
             warn!("{peer} shows that another store was founded before this node's");
@@ -59,17 +73,26 @@ impl LogStore {
     }
 
     fn is_other_store(&self, theirs: &NodeStats) -> bool {
-        theirs.store_id.zip(self.store_id()).is_some_and(|(theirs, ours)| theirs != ours)
+        theirs
+            .store_id
+            .zip(self.store_id())
+            .is_some_and(|(theirs, ours)| theirs != ours)
     }
 
     pub(super) fn stats_of(&self, peer: &Location) -> Option<NodeStats> {
         let ask = |peer: &mut StoreSyncClient<_, _>| peer.stats(false);
-        self.node.dialer().call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, ask).ok()
+        self.node
+            .dialer()
+            .call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, ask)
+            .ok()
     }
 }
 
 /// The larger store goes on, or else the older one.
 fn comes_first(theirs: &NodeStats, ours: &LeaseStatus) -> bool {
-    let own = (ours.configuration.voters().count() as i32, Reverse(ours.configuration.id.era as i64));
+    let own = (
+        ours.configuration.voters().count() as i32,
+        Reverse(ours.configuration.id.era as i64),
+    );
     theirs.voters.zip(theirs.era.map(Reverse)) > Some(own)
 }

@@ -36,7 +36,11 @@ impl StateFile {
     }
 
     /// Works like [`read`](StateFile::read) for a file in any encoding. `parse` returns None if it is malformed.
-    pub fn read_body<T>(&self, directory: &Path, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<Option<T>, Error> {
+    pub fn read_body<T>(
+        &self,
+        directory: &Path,
+        parse: impl FnOnce(&[u8]) -> Option<T>,
+    ) -> Result<Option<T>, Error> {
         let path = directory.join(self.name);
         let failed = |why: String| Error::Data(format!("{} {why}", path.display()));
         let damaged = || failed(format!("is damaged; {}", self.remedy));
@@ -77,7 +81,12 @@ impl StateFile {
     }
 
     /// Works like [`write`](StateFile::write) for a file in any encoding.
-    pub fn write_body(&self, directory: &Path, body: &[u8], make_room: impl Fn()) -> io::Result<()> {
+    pub fn write_body(
+        &self,
+        directory: &Path,
+        body: &[u8],
+        make_room: impl Fn(),
+    ) -> io::Result<()> {
         let mut bytes = [&[self.format], body].concat();
         bytes.extend(Md5::digest(&bytes));
         // The new file is written and synced under another name, and then renamed. After a power failure

@@ -161,7 +161,11 @@ impl Store {
             ),
             bus: Bus::new(&view, &peers, &storage, &guard),
             vetting: Vetting::new(&view, &peers, &storage),
-            lister: Lister::new(Replicas { view: view.clone(), peers: peers.clone(), guard: guard.clone() }),
+            lister: Lister::new(Replicas {
+                view: view.clone(),
+                peers: peers.clone(),
+                guard: guard.clone(),
+            }),
             exchange: StatusExchange::new(&view, &peers, &members),
             puller: Puller::new(&view, &peers, &storage, &throttle, &dedup, &large_values),
             source: PageSource::new(&view, &storage, &throttle, &lookup),

@@ -35,11 +35,26 @@ impl Stored {
     pub fn open(path: &Path, sync: SyncMode) -> Result<Stored, Error> {
         let (table, began) = (Table::default(), Instant::now());
         let (disk, end) = Disk::open(path, sync, &table)?;
-        let (record, files) = (NodeRecord::read(path)?, Some((disk, PromiseFile::open(path)?)));
-        let stored = Stored { table, end, record, files, path: path.into() };
+        let (record, files) = (
+            NodeRecord::read(path)?,
+            Some((disk, PromiseFile::open(path)?)),
+        );
+        let stored = Stored {
+            table,
+            end,
+            record,
+            files,
+            path: path.into(),
+        };
         if let Some(network) = stored.network() {
-            let (keys, took) = (counted(stored.table.keys(), "key"), began.elapsed().as_secs_f64());
-            info!("loaded {keys} of the cluster {network} from {} in {took:.2} s", path.display());
+            let (keys, took) = (
+                counted(stored.table.keys(), "key"),
+                began.elapsed().as_secs_f64(),
+            );
+            info!(
+                "loaded {keys} of the cluster {network} from {} in {took:.2} s",
+                path.display()
+            );
         }
         Ok(stored)
     }
@@ -51,11 +66,17 @@ impl Stored {
     }
 
     pub fn origin(&self) -> Origin {
-        let cluster = self.files.as_ref().and_then(|(_, promises)| promises.cluster());
+        let cluster = self
+            .files
+            .as_ref()
+            .and_then(|(_, promises)| promises.cluster());
         if cluster.is_some_and(|(_, it)| Some(it.id.epoch) == self.record.restored_in) {
             return Origin::OtherCluster;
         }
-        self.record.provenance.as_ref().map_or(Origin::Original, |it| it.origin_of(&self.path))
+        self.record
+            .provenance
+            .as_ref()
+            .map_or(Origin::Original, |it| it.origin_of(&self.path))
     }
 
     /// Makes the directory part of the cluster `network` for good. Returns false if it is already.
@@ -65,9 +86,15 @@ impl Stored {
     pub fn assign_to(&mut self, network: &str) -> Result<bool, Error> {
         let (path, origin) = (self.path.display(), self.origin());
         match self.network() {
-            None => return Err(Error::Data(format!("there is nothing to restore in {path}; check the path"))),
+            None => {
+                return Err(Error::Data(format!(
+                    "there is nothing to restore in {path}; check the path"
+                )));
+            }
             Some(own) if own != network => (),
-            Some(_) if matches!(origin, Origin::Original | Origin::OtherCluster) => return Ok(false),
+            Some(_) if matches!(origin, Origin::Original | Origin::OtherCluster) => {
+                return Ok(false);
+            }
             Some(_) => {
                 return Err(Error::Usage(format!(
                     "{path} is a copy from the cluster {network}, so --restore-as needs a different name"
@@ -77,21 +104,34 @@ impl Stored {
         let (_, promises) = self.files.as_mut().expect("the directory names a cluster");
         let restored_in = promises.cluster().map(|(_, it)| it.id.epoch);
         // The record goes first. With the new name alone, the node would look for its former members.
-        self.record = NodeRecord { restored_in, skew: self.record.skew, ..NodeRecord::default() };
-        self.record.write(&self.path).map_err(|e| Error::Data(format!("cannot write to {path}: {e}")))?;
+        self.record = NodeRecord {
+            restored_in,
+            skew: self.record.skew,
+            ..NodeRecord::default()
+        };
+        self.record
+            .write(&self.path)
+            .map_err(|e| Error::Data(format!("cannot write to {path}: {e}")))?;
         promises.move_to(network)?;
         Ok(true)
     }
 
     /// Claims the directory for `node`, if there is one. The record then names that node.
     pub(super) fn claim(&mut self, node: &Node) -> Option<DirectoryClaim> {
-        let (cluster, provenance) = (self.files.as_ref()?.1.cluster(), self.record.provenance.as_ref());
-        let members = cluster.iter().flat_map(|(_, configuration)| configuration.known());
+        let (cluster, provenance) = (
+            self.files.as_ref()?.1.cluster(),
+            self.record.provenance.as_ref(),
+        );
+        let members = cluster
+            .iter()
+            .flat_map(|(_, configuration)| configuration.known());
         let former = Former {
             network: self.network().unwrap_or_default().into(),
             origin: self.origin(),
             address: provenance.map(|it| it.address.clone()),
-            members: members.map(|it| it.node.location.clone()).collect::<BTreeSet<Location>>(),
+            members: members
+                .map(|it| it.node.location.clone())
+                .collect::<BTreeSet<Location>>(),
         };
         let id = provenance.map_or_else(|| random_bits() as u64, |it| it.node);
         self.record.provenance = Some(Provenance::new(id, node.location().clone(), &self.path));

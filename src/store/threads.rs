@@ -51,7 +51,9 @@ const THREADS: [(&str, Run); 10] = [
     ("consensus", |store| store.consensus.run()),
     ("identity", |store| {
         if let Some(claim) = store.restart.claim() {
-            let (view, stats_of) = (&store.view, |at: &_| store.peers.ask(at, |peer| peer.stats(false)).ok());
+            let (view, stats_of) = (&store.view, |at: &_| {
+                store.peers.ask(at, |peer| peer.stats(false)).ok()
+            });
             let watched = claim.watch_members(&view.node, &view.stopped, stats_of);
             watched.unwrap_or_else(|e| view.leave_because(e));
         }
@@ -60,7 +62,9 @@ const THREADS: [(&str, Run); 10] = [
 
 const SAMPLER: (&str, Run) = ("traffic", |store| {
     let (view, storage) = (&store.view, &store.storage);
-    store.traffic.run(&view.node, &view.stopped, (&storage.memory, &storage.table))
+    store
+        .traffic
+        .run(&view.node, &view.stopped, (&storage.memory, &storage.table))
 });
 
 const GAUGE: (&str, Run) = ("memory", measure_memory);
@@ -192,7 +196,11 @@ fn make_room(store: &Store) {
 /// Runs the memory thread, which adapts the memory limits to the room in the node's container.
 fn measure_memory(store: &Store) {
     let storage = &store.storage;
-    gauge(&store.view.stopped, (&storage.memory, &storage.table), &store.work_memory);
+    gauge(
+        &store.view.stopped,
+        (&storage.memory, &storage.table),
+        &store.work_memory,
+    );
 }
 
 /// Runs the legacy thread, which keeps legacy nodes up to date and executes the one-way puts that are

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use super::storage::memory::MemoryBudget;
 use super::table::Table;
+use crate::base::shutdown::Shutdown;
 use crate::diststore::{RedisStats, RequestCounts, TrafficHistory, TrafficSample};
 use crate::node::Node;
 use crate::node::endpoint::Endpoint;
-use crate::base::shutdown::Shutdown;
 use crate::protocol::limits::{SAMPLE_MILLIS, SAMPLES};
 use crate::rpc::method_times::{BOUNDS, Times};
 use crate::sys::{Instant, Mutex};

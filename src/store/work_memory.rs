@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use crate::base::error::Error;
 use crate::base::budget::Budget;
+use crate::base::error::Error;
 use crate::protocol::limits::MAX_VALUE;
 
 /// The copies of a value that exist at once while it is written: the value itself, the stored value with its expiry,

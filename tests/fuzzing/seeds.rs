@@ -178,7 +178,16 @@ fn report() -> Report {
         let (stamp, members) = (Stamp::new(1, epoch, 9901), vec![member(9901), member(9902)]);
         Configuration {
             tie_breaker: Some(member(9903)),
-            ..Configuration::new(stamp, members, vec![member(9903)], None, None, None, None, None)
+            ..Configuration::new(
+                stamp,
+                members,
+                vec![member(9903)],
+                None,
+                None,
+                None,
+                None,
+                None,
+            )
         }
     };
     let ballot = || Ballot::new(2, 9901);

@@ -14,9 +14,9 @@ use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::client::bulk::dump::{DumpFormat, Source, dump_as};
 use crate::client::bulk::progress::Progress;
-use crate::protocol::types::unix_millis;
 use crate::diststore::{KeyRange, ScannedKeys};
 use crate::protocol::stripes::Cursor;
+use crate::protocol::types::unix_millis;
 use crate::sys::{sync_all, sync_directory};
 
 /// The most files that nodes with the same port can save to one directory within a second.
@@ -78,10 +78,7 @@ fn save_anywhere(pages: Pages<'_>, location: &Location) -> String {
 /// Writes a dump to a new file in `directory`, and syncs it. Returns its path and its number of keys.
 fn save(pages: Pages<'_>, directory: &Path, name: &str) -> Result<(PathBuf, u64), Error> {
     let (path, file) = create(directory, name).map_err(Error::Output)?;
-    let (source, progress) = (
-        Source::Node(pages),
-        Progress::of(None),
-    );
+    let (source, progress) = (Source::Node(pages), Progress::of(None));
     // The end marker shows if a second signal has cut the file short.
     let written = dump_as(DumpFormat::Tsv, true, b"", source, &file, &progress)
         .and_then(|_| sync_all(&file).map_err(Error::Output));

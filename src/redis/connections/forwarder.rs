@@ -145,7 +145,11 @@ impl Forwarder {
             let (name, database) = (queued.command.first_name().as_bytes(), queued.database);
             let arguments = queued.arguments.iter().map(Vec::as_slice);
             let words = Words([name].into_iter().chain(arguments).collect());
-            Call { database, words, warrant }
+            Call {
+                database,
+                words,
+                warrant,
+            }
         });
         let calls = calls.collect();
         self.encode(client.resp, &Step::Exec { is_watching, calls });

@@ -55,12 +55,19 @@ pub(crate) struct Directory(Mutex<Subscriptions>);
 
 impl Directory {
     pub fn add(&self, client: ClientId, kind: Kind, texts: &[&[u8]]) {
-        texts.iter().for_each(|text| self.add_name(client, kind.name(text)));
+        texts
+            .iter()
+            .for_each(|text| self.add_name(client, kind.name(text)));
     }
 
     pub fn add_name(&self, client: ClientId, name: Vec<u8>) {
         let all = &mut *self.0.lock();
-        if all.by_client.entry(client).or_default().insert(name.clone()) {
+        if all
+            .by_client
+            .entry(client)
+            .or_default()
+            .insert(name.clone())
+        {
             let counts = all.by_name.entry(name).or_default();
             *counts.entry(client.0).or_default() += 1;
         }

@@ -244,7 +244,12 @@ impl Hub {
     pub fn subscriptions(&self) -> Vec<(i64, Vec<u8>)> {
         let (subscriptions, mut all) = (self.subscriptions.lock(), Vec::new());
         for (name, audience) in subscriptions.iter().filter(|(name, _)| ***name != *MONITOR) {
-            all.extend(audience.inboxes.iter().map(|inbox| (inbox.client, name.to_vec())));
+            all.extend(
+                audience
+                    .inboxes
+                    .iter()
+                    .map(|inbox| (inbox.client, name.to_vec())),
+            );
         }
         all
     }

@@ -31,14 +31,22 @@ pub(super) struct TableCatalog<'a> {
 
 impl TableCatalog<'_> {
     /// Returns keys with a prefix from `first` on, in the order of the ring if it has a `point`, and else of the bytes.
-    fn page(&self, prefix: &[u8], (point, first): (Option<u32>, &[u8]), limit: usize) -> Result<RingPage, Reply> {
+    fn page(
+        &self,
+        prefix: &[u8],
+        (point, first): (Option<u32>, &[u8]),
+        limit: usize,
+    ) -> Result<RingPage, Reply> {
         let page = self.draft.list(&Listing {
             prefix: prefix.to_vec().into(),
             first: first.to_vec().into(),
             point,
             limit: limit.min(PAGE_KEYS),
         })?;
-        let (mut keys, next) = (Vec::with_capacity(page.keys.len()), page.next.map(|it| it.into_vec()));
+        let (mut keys, next) = (
+            Vec::with_capacity(page.keys.len()),
+            page.next.map(|it| it.into_vec()),
+        );
         for (key, expiry) in page.keys {
             if self.flushed.get().has_key(&key) {
                 continue;
@@ -98,7 +106,10 @@ impl Catalog for TableCatalog<'_> {
         let time = if self.draft.epoch().held.contains(key.point) {
             table.idle_time(key, self.draft.time)
         } else {
-            let entry = self.draft.get(key).filter(|it| !it.has_expired(self.draft.time));
+            let entry = self
+                .draft
+                .get(key)
+                .filter(|it| !it.has_expired(self.draft.time));
             entry.map(|it| Duration::from_millis((self.draft.time - written_at(it.version)) as u64))
         };
         Ok(match time {

@@ -35,7 +35,10 @@ impl Command {
 
 impl Call<'_> {
     fn principal(&self, workspace: &Workspace<'_>) -> Principal {
-        Principal::from_warrant(self.warrant, &workspace.service.store.local_node().endpoint().gate)
+        Principal::from_warrant(
+            self.warrant,
+            &workspace.service.store.local_node().endpoint().gate,
+        )
     }
 
     pub(super) fn command(&self) -> &'static Command {
@@ -54,7 +57,10 @@ impl Call<'_> {
             _ if command.check(arguments).is_ok() => command.keys(arguments),
             _ => Vec::new(),
         };
-        names.into_iter().filter_map(|name| self.database.stored(name)).collect()
+        names
+            .into_iter()
+            .filter_map(|name| self.database.stored(name))
+            .collect()
     }
 }
 
@@ -63,7 +69,10 @@ pub(super) fn run(workspace: &mut Workspace<'_>, call: &Call<'_>, resp: Resp) ->
     let (command, arguments, mut time) = (call.command(), call.arguments(), Duration::ZERO);
     let outcome = match command.handler {
         Handler::Script(eval) => {
-            let (began, client) = (Instant::now(), (call.principal(workspace), call.database, resp));
+            let (began, client) = (
+                Instant::now(),
+                (call.principal(workspace), call.database, resp),
+            );
             let outcome = script::eval(workspace, run_on_keys, (eval, arguments), client);
             time = began.elapsed();
             workspace.script_time += time;

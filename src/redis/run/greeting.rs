@@ -25,8 +25,15 @@ impl Greeting {
     pub fn of(service: &Service) -> Body {
         let subscriptions = service.hub.subscriptions().into_iter();
         let greeting = Greeting {
-            subscriptions: subscriptions.map(|(client, name)| (client, name.into())).collect(),
-            waiters: service.blocked.registrations().into_iter().map(ByteBuf::from).collect(),
+            subscriptions: subscriptions
+                .map(|(client, name)| (client, name.into()))
+                .collect(),
+            waiters: service
+                .blocked
+                .registrations()
+                .into_iter()
+                .map(ByteBuf::from)
+                .collect(),
             scripts: service.scripts.len(),
         };
         Arc::new(encode(&greeting).into())

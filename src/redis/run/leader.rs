@@ -72,7 +72,10 @@ impl LogPort {
             observers: Mutex::default(),
             keys_of_last_frame: AtomicUsize::new(0),
         });
-        log.attach(Arc::downgrade(&port), service.sentinel.as_ref().map(|it| it.card()));
+        log.attach(
+            Arc::downgrade(&port),
+            service.sentinel.as_ref().map(|it| it.card()),
+        );
         port
     }
 }
@@ -108,7 +111,9 @@ impl Port for LogPort {
         for change in script_changes {
             let message = encode(&Message::Scripts(change));
             let followers = draft.epoch().seats_from_own().skip(1).collect::<Vec<_>>();
-            followers.into_iter().for_each(|seat| draft.send(seat, message.clone()));
+            followers
+                .into_iter()
+                .for_each(|seat| draft.send(seat, message.clone()));
         }
         count
     }
@@ -131,7 +136,9 @@ impl Port for LogPort {
                     result.put_back(&self.log);
                 }
             }
-            Message::Waiting { sender, .. } => self.service.blocked.register(sender.client, Some(message)),
+            Message::Waiting { sender, .. } => {
+                self.service.blocked.register(sender.client, Some(message))
+            }
             Message::Cancelled(client) => self.service.blocked.register(client, None),
             Message::Scripts(change) => self.service.scripts.apply(&change),
         }
@@ -163,10 +170,14 @@ fn keys_to_read(received: &Received) -> Vec<KeyBytes> {
     take::<Sender>(&mut steps).expect("the origin has encoded this request");
     for step in values(steps) {
         match step {
-            Step::Command(call) if call.command().name == "set" && call.arguments().len() == 2 => (),
+            Step::Command(call) if call.command().name == "set" && call.arguments().len() == 2 => {
+                ()
+            }
             Step::Command(call) | Step::Block(call) => keys.extend(call.keys()),
             Step::Exec { calls, .. } => keys.extend(calls.iter().flat_map(Call::keys)),
-            Step::Watch { keys: watched, .. } => keys.extend(watched.0.into_iter().map(KeyBytes::from)),
+            Step::Watch { keys: watched, .. } => {
+                keys.extend(watched.0.into_iter().map(KeyBytes::from))
+            }
             _ => (),
         }
     }
@@ -191,7 +202,10 @@ impl FrameRun<'_> {
     fn answer(&mut self, received: &Received) -> Vec<u8> {
         let mut steps = &received.request.body[..];
         if received.request.language == Language::Greeting {
-            self.greet(received.origin, decode(steps).expect("the origin has encoded its greeting"));
+            self.greet(
+                received.origin,
+                decode(steps).expect("the origin has encoded its greeting"),
+            );
             return Vec::new();
         }
         let sender: Sender = take(&mut steps).expect("the origin has encoded this request");
@@ -214,17 +228,26 @@ impl FrameRun<'_> {
     fn greet(&mut self, origin: Seat, greeting: Greeting) {
         let service = self.workspace.service;
         for (client, name) in greeting.subscriptions {
-            service.directory.add_name((origin, client), name.into_vec());
+            service
+                .directory
+                .add_name((origin, client), name.into_vec());
         }
         for message in &greeting.waiters {
-            if let Ok(Message::Waiting { sender, ticket, call }) = decode(message) {
+            if let Ok(Message::Waiting {
+                sender,
+                ticket,
+                call,
+            }) = decode(message)
+            {
                 self.block(&call, (origin, sender.client), sender, ticket);
                 self.end_request();
             }
         }
         if greeting.scripts < service.scripts.len() {
             let changes = service.scripts.as_changes().into_iter();
-            self.workspace.messages.extend(changes.map(|it| (origin, encode(&Message::Scripts(it)))));
+            self.workspace
+                .messages
+                .extend(changes.map(|it| (origin, encode(&Message::Scripts(it)))));
         }
     }
 
@@ -238,14 +261,18 @@ impl FrameRun<'_> {
         match step {
             Step::Command(call) => {
                 let is_small = matches!(call.command().handler, Handler::Key(..));
-                let reply = self.workspace.within_room(is_small, |it| command::run(it, &call, sender.resp));
+                let reply = self
+                    .workspace
+                    .within_room(is_small, |it| command::run(it, &call, sender.resp));
                 let reply = reply.unwrap_or_else(|refusal| (refusal, Duration::ZERO));
                 let reply = encoded(&reply, sender.resp, &mut self.scratch);
                 return append(&Answer::Reply(reply), answers);
             }
             Step::Exec { is_watching, calls } => {
                 let result = if self.end_watch(client) || !is_watching {
-                    self.workspace.within_room(false, |it| command::exec(it, &calls, sender.resp)).flatten()
+                    self.workspace
+                        .within_room(false, |it| command::exec(it, &calls, sender.resp))
+                        .flatten()
                 } else {
                     Err(Reply::NilArray)
                 };
@@ -267,7 +294,9 @@ impl FrameRun<'_> {
             }
             Step::Cancel => {
                 self.observers.waiters.remove(client);
-                self.workspace.messages.push((client.0, encode(&Message::Cancelled(client.1))));
+                self.workspace
+                    .messages
+                    .push((client.0, encode(&Message::Cancelled(client.1))));
             }
             Step::PutBack(call, reply) => self.put_back(&call, reply),
             Step::Subscribe(kind, texts) => directory.add(client, kind, &texts.0),
@@ -348,7 +377,9 @@ impl FrameRun<'_> {
             Ok(planned) => planned,
             Err(error) => return self.unblock(client, sender, error, None),
         };
-        let (Ok(reply) | Err(reply)) = self.workspace.within_room(false, |it| it.run(b"", &operation));
+        let (Ok(reply) | Err(reply)) = self
+            .workspace
+            .within_room(false, |it| it.run(b"", &operation));
         if !reply.is_nil() {
             let taken_by = wait.undo.as_ref().map(|_| call.clone());
             return self.unblock(client, sender, reply, taken_by);
@@ -356,15 +387,22 @@ impl FrameRun<'_> {
         // The first attempt may have changed a key, as `XREADGROUP` does, and that must not wake this waiter.
         self.end_request();
         wait.repeat();
-        let waiting = Message::Waiting { sender, ticket, call: call.clone() };
-        self.workspace.messages.push((client.0, encode(&waiting)));
-        self.observers.waiters.add(ticket, Waiter {
-            client,
+        let waiting = Message::Waiting {
             sender,
-            call: encode(call),
-            operation,
-            wait,
-        });
+            ticket,
+            call: call.clone(),
+        };
+        self.workspace.messages.push((client.0, encode(&waiting)));
+        self.observers.waiters.add(
+            ticket,
+            Waiter {
+                client,
+                sender,
+                call: encode(call),
+                operation,
+                wait,
+            },
+        );
     }
 
     /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.

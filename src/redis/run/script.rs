@@ -156,7 +156,12 @@ impl Host for ScriptHost<'_, '_> {
         let Principal::Client(user) = &self.principal else {
             return Some(true);
         };
-        Some(command.accepts(arguments.len()) && command.missing_right(user, self.database, arguments).is_none())
+        Some(
+            command.accepts(arguments.len())
+                && command
+                    .missing_right(user, self.database, arguments)
+                    .is_none(),
+        )
     }
 
     fn log(&mut self, level: log::Level, message: String) {

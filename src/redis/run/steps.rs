@@ -117,7 +117,11 @@ pub(crate) enum Message<'a> {
     },
     Unblocked(#[serde(borrow)] Unblocked<'a>),
     /// A command has begun to wait. The origin keeps this message for the next leader.
-    Waiting { sender: Sender, ticket: u64, call: Call<'a> },
+    Waiting {
+        sender: Sender,
+        ticket: u64,
+        call: Call<'a>,
+    },
     /// The command of this client waits no longer.
     Cancelled(i64),
     /// Every member has the scripts, because it may be the next leader.

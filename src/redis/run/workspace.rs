@@ -190,7 +190,12 @@ impl<'a> Workspace<'a> {
 
     /// Returns true if any member is a Sentinel.
     pub fn has_sentinels(&self) -> bool {
-        self.draft().epoch().layout.offers.iter().any(|it| it.sentinel.is_some())
+        self.draft()
+            .epoch()
+            .layout
+            .offers
+            .iter()
+            .any(|it| it.sentinel.is_some())
     }
 
     /// Returns the databases that have been emptied.
@@ -275,7 +280,11 @@ impl<'a> Workspace<'a> {
             *time = time.saturating_add(self.skew);
         }
         self.slots.push(Slot {
-            counted: if self.is_limited { Counted::of(key.bytes, &state) } else { Counted::default() },
+            counted: if self.is_limited {
+                Counted::of(key.bytes, &state)
+            } else {
+                Counted::default()
+            },
             key: key.bytes.into(),
             point: key.point,
             state,

@@ -111,8 +111,15 @@ impl ScriptCache {
     /// Returns the changes that turn any cache into this one.
     pub fn as_changes(&self) -> Vec<ScriptChange> {
         let (scripts, mut changes) = (self.0.lock(), vec![ScriptChange::Flushed]);
-        for (origin, cached) in [(Origin::Load, &scripts.loaded), (Origin::Eval, &scripts.evaluated)] {
-            changes.extend(cached.values().map(|it| ScriptChange::Added(it.script.source.to_vec().into(), origin)));
+        for (origin, cached) in [
+            (Origin::Load, &scripts.loaded),
+            (Origin::Eval, &scripts.evaluated),
+        ] {
+            changes.extend(
+                cached
+                    .values()
+                    .map(|it| ScriptChange::Added(it.script.source.to_vec().into(), origin)),
+            );
         }
         changes
     }

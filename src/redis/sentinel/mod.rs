@@ -203,7 +203,11 @@ impl Sentinel {
         known.cut_off_since = None;
         let (members, seconds) = (node.ring().len(), node.time().unsigned_abs() / 1000);
         let master = match store {
-            Engine::PerKey(_) => known.election.on_survey(&reports, &self.address, members, now, seconds),
+            Engine::PerKey(_) => {
+                known
+                    .election
+                    .on_survey(&reports, &self.address, members, now, seconds)
+            }
             Engine::Log(_) => reports.iter().find(|it| it.state == State::Master),
         };
         let Some(master) = master else {
@@ -225,20 +229,38 @@ impl Sentinel {
                 }
             }
         }
-        if store.log().is_some() { ELECTION_INTERVAL } else { SURVEY_INTERVAL }
+        if store.log().is_some() {
+            ELECTION_INTERVAL
+        } else {
+            SURVEY_INTERVAL
+        }
     }
 
     /// Returns the reports of the members that are not leaving. The first is the master.
     fn reports_in(&self, epoch: &Epoch) -> Vec<Report> {
         let (layout, mut reports) = (&epoch.layout, Vec::<Report>::new());
         for seat in (layout.leader..epoch.size()).chain(0..layout.leader) {
-            if let Some((name, card)) = layout.offers[seat].sentinel.as_ref().and_then(|it| it.rsplit_once('\n'))
+            if let Some((name, card)) = layout.offers[seat]
+                .sentinel
+                .as_ref()
+                .and_then(|it| it.rsplit_once('\n'))
                 && let Some(report) = Report::parse(card.as_bytes())
                 && name == self.name
-                && epoch.placement.members().any(|it| it.location == *epoch.location(seat))
+                && epoch
+                    .placement
+                    .members()
+                    .any(|it| it.location == *epoch.location(seat))
             {
-                let state = if reports.is_empty() { State::Master } else { State::Replica };
-                reports.push(Report { state, epoch: epoch.id.era + epoch.id.epoch, ..report });
+                let state = if reports.is_empty() {
+                    State::Master
+                } else {
+                    State::Replica
+                };
+                reports.push(Report {
+                    state,
+                    epoch: epoch.id.era + epoch.id.epoch,
+                    ..report
+                });
             }
         }
         reports
@@ -248,7 +270,11 @@ impl Sentinel {
     fn collect_reports(&self, store: &Engine) -> Option<Vec<Report>> {
         let store = match store {
             Engine::PerKey(store) => store,
-            Engine::Log(log) => return Some(self.reports_in(&*log.local().epoch().filter(|_| store.has_contact())?)),
+            Engine::Log(log) => {
+                return Some(
+                    self.reports_in(&*log.local().epoch().filter(|_| store.has_contact())?),
+                );
+            }
         };
         let question = broadcast::message(BusTopic::FIND_SENTINEL, self.name.as_bytes(), b"");
         let answers = store.bus.try_send(&[question])?.wait();

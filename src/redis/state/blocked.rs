@@ -30,12 +30,23 @@ pub(crate) struct BlockedClients(Mutex<BTreeMap<i64, Blocked>>);
 impl BlockedClients {
     /// Counts the commands that the leader keeps. A write that follows is sure to reach them.
     pub fn count(&self) -> usize {
-        self.0.lock().values().filter(|it| it.registration.is_some()).count()
+        self.0
+            .lock()
+            .values()
+            .filter(|it| it.registration.is_some())
+            .count()
     }
 
     pub fn add(&self, client: i64, waker: Waker) {
         let (news, registration) = Default::default();
-        self.0.lock().insert(client, Blocked { news, waker, registration });
+        self.0.lock().insert(
+            client,
+            Blocked {
+                news,
+                waker,
+                registration,
+            },
+        );
     }
 
     /// Records that the leader has begun or ceased to keep a client's command.
@@ -47,11 +58,18 @@ impl BlockedClients {
 
     /// Returns true if the leader keeps a command of this client. The next leader will not be told about it.
     pub fn abandon(&self, client: i64) -> bool {
-        self.0.lock().get_mut(&client).is_some_and(|it| it.registration.take().is_some())
+        self.0
+            .lock()
+            .get_mut(&client)
+            .is_some_and(|it| it.registration.take().is_some())
     }
 
     pub fn registrations(&self) -> Vec<Vec<u8>> {
-        self.0.lock().values().filter_map(|it| it.registration.clone()).collect()
+        self.0
+            .lock()
+            .values()
+            .filter_map(|it| it.registration.clone())
+            .collect()
     }
 
     /// Returns the news that the client has not taken.

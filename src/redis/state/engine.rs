@@ -94,7 +94,10 @@ impl Engine {
             Engine::PerKey(store) => store.memory(),
             Engine::Log(store) => {
                 let (memory, table) = (&store.local().memory, &store.local().table);
-                (memory.counted(table.usage()), memory.limit().map(|_| memory.present_limit()))
+                (
+                    memory.counted(table.usage()),
+                    memory.limit().map(|_| memory.present_limit()),
+                )
             }
         }
     }
@@ -111,7 +114,10 @@ impl Engine {
     pub fn has_contact(&self) -> bool {
         match self {
             Engine::PerKey(store) => store.bus.receiver.review(),
-            Engine::Log(store) => store.local().epoch().is_some_and(|it| store.local().has_lease(&it)),
+            Engine::Log(store) => store
+                .local()
+                .epoch()
+                .is_some_and(|it| store.local().has_lease(&it)),
         }
     }
 
@@ -121,8 +127,13 @@ impl Engine {
             Engine::PerKey(store) => store.lease_status(),
             Engine::Log(store) => store.lease_status(),
         };
-        let (node, voters) = (self.local_node(), status.map_or(0, |it| it.configuration.voters().count()));
-        node.out_of_reach().len().max(voters.saturating_sub(node.ring().len()))
+        let (node, voters) = (
+            self.local_node(),
+            status.map_or(0, |it| it.configuration.voters().count()),
+        );
+        node.out_of_reach()
+            .len()
+            .max(voters.saturating_sub(node.ring().len()))
     }
 
     /// Returns the number of nodes that are sure to hold an acknowledged write of any key.
@@ -155,7 +166,8 @@ impl Engine {
             Engine::Log(store) => {
                 let mut counts = store.count_keys(deadline)?;
                 for count in &mut counts {
-                    count.expiries += i128::from(store.node.date_of(0)) * i128::from(count.expiring);
+                    count.expiries +=
+                        i128::from(store.node.date_of(0)) * i128::from(count.expiring);
                 }
                 Ok(counts)
             }

@@ -280,12 +280,9 @@ impl Listener for Service {
                 self.cursors
                     .key_of(u64::from_be_bytes(*name.first_chunk()?))?,
             ),
-            BusTopic::FIND_SENTINEL => data(
-                self.sentinel
-                    .as_ref()?
-                    .answer(&self.store, name)?
-                    .into(),
-            ),
+            BusTopic::FIND_SENTINEL => {
+                data(self.sentinel.as_ref()?.answer(&self.store, name)?.into())
+            }
             BusTopic::IDLE_TIME => count(self.store.per_key().idle_time(name)?.as_secs() as usize),
             BusTopic::ANNOUNCE if is_new => count(self.board.add(name, body)),
             BusTopic::CHECK_ANNOUNCEMENT if is_new => count(self.board.check(name, body)),

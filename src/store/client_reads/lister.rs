@@ -212,7 +212,10 @@ impl<C: Cluster> Lister<C> {
         let mut totals = [Count::default(); DATABASES];
         for counts in self.ask_all(deadline, |member, id| member.count_keys(id))? {
             for (total, count) in totals.iter_mut().zip(counts) {
-                let date = self.cluster.node().date_of(count.average_expiry.unwrap_or(0));
+                let date = self
+                    .cluster
+                    .node()
+                    .date_of(count.average_expiry.unwrap_or(0));
                 total.add(Count {
                     keys: count.keys,
                     expiring: count.expiring,

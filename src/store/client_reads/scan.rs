@@ -10,9 +10,7 @@ use std::time::Duration;
 use super::local;
 use super::pages::{self, is_scanned, span_of};
 use crate::base::refusal::StoreError;
-use crate::diststore::{
-    KeyCount, KeyRange, RingKeys, ScannedKeys, SnapshotStep, SortedKeys,
-};
+use crate::diststore::{KeyCount, KeyRange, RingKeys, ScannedKeys, SnapshotStep, SortedKeys};
 use crate::protocol::databases::is_listed;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, KeyBytes};
@@ -108,13 +106,25 @@ impl Scanner {
         match range.snapshot {
             Some(id) => {
                 let is_wanted = |key: &[u8]| span.contains(key) && is_covered(key);
-                let restore = |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
-                pages::turn_back((&self.storage.snapshots, id), &mut page, cursor, is_wanted, restore)?;
+                let restore =
+                    |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
+                pages::turn_back(
+                    (&self.storage.snapshots, id),
+                    &mut page,
+                    cursor,
+                    is_wanted,
+                    restore,
+                )?;
             }
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(MAX_VALUE))?;
+        let listed = pages::listed(
+            &self.view.node,
+            page.entries,
+            range,
+            with_values.then_some(MAX_VALUE),
+        )?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, is_busy))
     }
@@ -143,7 +153,12 @@ impl Scanner {
                 lend(key, value);
             }
         }
-        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(max_flat))?;
+        let listed = pages::listed(
+            &self.view.node,
+            page.entries,
+            range,
+            with_values.then_some(max_flat),
+        )?;
         let next_page = page.next.as_ref().map(Into::into);
         Ok(ScannedKeys::new(listed, next_page, false))
     }
@@ -169,13 +184,24 @@ impl Scanner {
         let mut page = table.sorted_page(span_of(range), (max_keys, max_bytes), select);
         match range.snapshot {
             Some(id) => {
-                let restore = |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
-                pages::turn_back_sorted((&self.storage.snapshots, id), &mut page, (span_of(range), max_keys), restore)?;
+                let restore =
+                    |kept, entries: &mut _, pending: &mut _| self.restore(kept, entries, pending);
+                pages::turn_back_sorted(
+                    (&self.storage.snapshots, id),
+                    &mut page,
+                    (span_of(range), max_keys),
+                    restore,
+                )?;
             }
             None => self.make_visible(&mut page.entries, &mut page.pending)?,
         }
         self.check_page(placement_id, &page.pending)?;
-        let listed = pages::listed(&self.view.node, page.entries, range, with_values.then_some(MAX_VALUE))?;
+        let listed = pages::listed(
+            &self.view.node,
+            page.entries,
+            range,
+            with_values.then_some(MAX_VALUE),
+        )?;
         Ok(SortedKeys::new(listed, page.next, is_busy))
     }
 

@@ -25,7 +25,8 @@ impl<'a> Walk<'a> {
             scan.priority = priority;
             return Walk::ByKey(scan);
         }
-        let mut scan = NetworkScan::new(cluster,
+        let mut scan = NetworkScan::new(
+            cluster,
             KeyRange {
                 prefix: Some(prefix.to_vec()),
                 first: Some(Vec::new()),

@@ -107,11 +107,17 @@ impl<'a> Barrier<'a> {
         // Rule 8. Every member has the frames up to a known commit, but an absent one may lack later ones.
         // Mutation: `cut > known_commit` → `false` fails `at_every_step`.
         if cut > known_commit && !closed.covers(&now_closed) {
-            let holders = orphans.absent.iter().map(|(it, _)| it.node.location.clone());
+            let holders = orphans
+                .absent
+                .iter()
+                .map(|(it, _)| it.node.location.clone());
             return Err(Obstacle::Holders(holders.collect()));
         }
         let replicas = agreed_replicas(&candidates).unwrap_or(layout.replicas);
-        for (candidate, ranges) in candidates.iter_mut().zip(place(&self.next.members, replicas)) {
+        for (candidate, ranges) in candidates
+            .iter_mut()
+            .zip(place(&self.next.members, replicas))
+        {
             candidate.share.wanted = &ranges - &now_closed;
         }
         let copies = self.copies(&candidates, cut);
@@ -142,7 +148,10 @@ impl<'a> Barrier<'a> {
     }
 
     fn layout(&self) -> &'a Layout {
-        self.current.layout.as_ref().expect("the store is on the log")
+        self.current
+            .layout
+            .as_ref()
+            .expect("the store is on the log")
     }
 
     fn position(&self, index: Index) -> Position {
@@ -212,7 +221,9 @@ impl<'a> Barrier<'a> {
         // A range that has never had a second holder gets it by an ordinary move, which stops no writes.
         let mut weak = &held_twice(&layout.shares) | &closed;
         weak -= &held_twice(candidates.iter().map(|it| &it.share));
-        let is_sure = candidates.iter().any(|it| it.seal.is_sure && it.seal.last >= cut);
+        let is_sure = candidates
+            .iter()
+            .any(|it| it.seal.is_sure && it.seal.last >= cut);
         for from in candidates {
             let only_there = &from.share.held & &weak;
             // With one replica, the range is merely moving.
@@ -320,7 +331,9 @@ fn agreed_replicas(candidates: &[Candidate<'_>]) -> Option<usize> {
 /// Returns the ranges that the ring gives each member. Members that are leaving get none, unless all of them are.
 fn place(members: &[VotingMember], replicas: usize) -> Vec<Ranges> {
     let are_all_leaving = members.iter().all(|it| it.is_leaving);
-    let placed = members.iter().filter(|it| are_all_leaving || !it.is_leaving);
+    let placed = members
+        .iter()
+        .filter(|it| are_all_leaving || !it.is_leaving);
     let placement = Placement::new(placed.map(|it| it.node.clone()));
     let ranges = Ranges::of_placement(&placement, replicas);
     let of = |member: &VotingMember| match placement.index_of(&member.node) {

@@ -31,7 +31,9 @@ pub struct VotingMember {
 }
 
 /// Identifies and orders configurations. A node adopts the configuration with the highest id that it receives.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct ConfigurationId {
     /// The number of the era. When consensus starts, the number is taken from the cluster time. It grows by one
     /// when an operator declares a majority of the voters gone.

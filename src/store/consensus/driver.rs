@@ -376,7 +376,9 @@ impl Consensus {
             let is_idle = |state: &mut State| state.report == sent && !self.stopped.is_requested();
             let can_wait = |state: &mut State| self.can_wait(state, to);
             let is_quiet = |state: &mut State| is_idle(state) || can_wait(state);
-            let left_of = |interval: Duration| (interval / self.agreement.speed).saturating_sub(called_at.elapsed());
+            let left_of = |interval: Duration| {
+                (interval / self.agreement.speed).saturating_sub(called_at.elapsed())
+            };
             self.changed
                 .wait_while_for(&mut state, is_quiet, left_of(INTERVAL));
             self.changed
@@ -503,7 +505,9 @@ impl Consensus {
         let (awaited_before, awaited) = (awaited_members(before), awaited_members(after));
         let barrier_of = |it: &LeaseStatus| (it.has_promised, it.obstacle.clone(), it.me.clone());
         let is_on_log = after.is_some_and(|it| it.configuration.layout.is_some());
-        if awaited_before != awaited || (is_on_log && before.map(barrier_of) != after.map(barrier_of)) {
+        if awaited_before != awaited
+            || (is_on_log && before.map(barrier_of) != after.map(barrier_of))
+        {
             self.host.on_change();
         }
         if awaited_before.is_empty() && !awaited.is_empty() {

@@ -101,7 +101,9 @@ impl PromiseFile {
 
     /// Saves the promises as those of the cluster named `network`.
     pub(crate) fn move_to(&mut self, network: &str) -> Result<(), Error> {
-        self.saved.clone().map_or(Ok(()), |(promises, _)| self.save(promises, network))
+        self.saved
+            .clone()
+            .map_or(Ok(()), |(promises, _)| self.save(promises, network))
     }
 
     /// Makes `promises` durable, which blocks for two syncs. Does nothing if they are already saved.

@@ -44,7 +44,11 @@ pub(super) fn not_held() -> StoreError {
 impl Answers {
     pub fn new(local: Arc<Local>) -> Answers {
         let (loans, last_copy) = Default::default();
-        Answers { local, loans, last_copy }
+        Answers {
+            local,
+            loans,
+            last_copy,
+        }
     }
 
     pub fn last_copy(&self) -> Option<Instant> {
@@ -61,18 +65,28 @@ impl Answers {
     ///
     /// # Errors
     /// Fails unless this node holds all that is asked for, in the epoch of the question.
-    pub fn answer(&self, question: Question, end: impl FnOnce() -> Checkpoint) -> Result<Answer, StoreError> {
+    pub fn answer(
+        &self,
+        question: Question,
+        end: impl FnOnce() -> Checkpoint,
+    ) -> Result<Answer, StoreError> {
         let deadline = Instant::now() + PATIENCE;
         let epoch = self.epoch(question.epoch, deadline)?;
         self.local.wait_until_applied(question.after, deadline)?;
         let mut end = end();
-        if question.topic.ranges().is_some_and(|it| !end.standing.held.covers(it)) {
+        if question
+            .topic
+            .ranges()
+            .is_some_and(|it| !end.standing.held.covers(it))
+        {
             return Err(not_held());
         }
         let answer = if let Topic::Tail(ranges) = &question.topic {
             // The rows that are asked for next must have all that the tail lacks.
             self.local.wait_until_applied(end.committed, deadline)?;
-            end.tail.iter_mut().for_each(|frame| *frame = frame.select(ranges));
+            end.tail
+                .iter_mut()
+                .for_each(|frame| *frame = frame.select(ranges));
             Answer::Tail(end)
         } else {
             self.read(&epoch, question.topic)?
@@ -84,18 +98,31 @@ impl Answers {
         Ok(answer)
     }
 
-    fn epoch(&self, (identity, id): (Identity, ConfigurationId), deadline: Instant) -> Result<Arc<Epoch>, StoreError> {
+    fn epoch(
+        &self,
+        (identity, id): (Identity, ConfigurationId),
+        deadline: Instant,
+    ) -> Result<Arc<Epoch>, StoreError> {
         let epoch = self.local.wait_for_epoch(id, deadline);
-        epoch.filter(|it| it.layout.identity == identity).ok_or_else(not_held)
+        epoch
+            .filter(|it| it.layout.identity == identity)
+            .ok_or_else(not_held)
     }
 
     /// Answers a question about the table.
     pub(super) fn read(&self, epoch: &Epoch, topic: Topic) -> Result<Answer, StoreError> {
-        let bytes = |bytes: Result<Vec<u8>, _>| bytes.map(|it| Answer::Bytes(it.into())).map_err(|_| not_held());
+        let bytes = |bytes: Result<Vec<u8>, _>| {
+            bytes
+                .map(|it| Answer::Bytes(it.into()))
+                .map_err(|_| not_held())
+        };
         Ok(match topic {
             Topic::Entries(keys) => Answer::Entries(self.entries(epoch, &keys)?),
             Topic::Digests { ranges, first, end } => {
-                let digests = self.local.table.digests(first..end, |key| ranges.contains(key.point));
+                let digests = self
+                    .local
+                    .table
+                    .digests(first..end, |key| ranges.contains(key.point));
                 let (end, buckets) = (digests.end, digests.buckets.into_iter().collect());
                 Answer::Digests { end, buckets }
             }
@@ -103,11 +130,15 @@ impl Answers {
             Topic::Piece(id, first) => bytes(self.borrow(id)?.piece(first, PAGE_BYTES))?,
             Topic::Chunk(id, request) => bytes(self.borrow(id)?.chunk(request))?,
             Topic::Keys(ranges, listing) => Answer::Keys(self.keys(&ranges, &listing)),
-            Topic::Counts(None) => Answer::Counts(self.local.table.census(&epoch.placement, &epoch.me).into()),
-            Topic::Counts(Some(ranges)) => Answer::Counts(self.counts(&ranges)),
-            Topic::IdleTimes(keys) => {
-                Answer::IdleTimes(keys.iter().map(|key| self.local.table.time_since_read(Key::new(key))).collect())
+            Topic::Counts(None) => {
+                Answer::Counts(self.local.table.census(&epoch.placement, &epoch.me).into())
             }
+            Topic::Counts(Some(ranges)) => Answer::Counts(self.counts(&ranges)),
+            Topic::IdleTimes(keys) => Answer::IdleTimes(
+                keys.iter()
+                    .map(|key| self.local.table.time_since_read(Key::new(key)))
+                    .collect(),
+            ),
             Topic::Tail(_) => unreachable!("the log has the tail"),
         })
     }
@@ -133,10 +164,18 @@ impl Answers {
         let stripe = stripe_at(ranges.bounds().next().unwrap_or(0));
         let after = after.map(ByteBuf::into_vec);
         let (cursor, table) = (Cursor { stripe, after }, &self.local.table);
-        let page = table.page(&cursor, PAGE_BYTES, stripe + 1, |_| true, |key| ranges.contains(key.point));
+        let page = table.page(
+            &cursor,
+            PAGE_BYTES,
+            stripe + 1,
+            |_| true,
+            |key| ranges.contains(key.point),
+        );
         let rows = page.entries.into_iter();
         Answer::Rows {
-            rows: rows.map(|(key, entry)| (key.into(), self.ship(entry))).collect(),
+            rows: rows
+                .map(|(key, entry)| (key.into(), self.ship(entry)))
+                .collect(),
             next: page.next.and_then(|it| it.after).map(ByteBuf::from),
             until: self.local.applying(),
         }
@@ -150,14 +189,32 @@ impl Answers {
         };
         let sizes = (listing.limit, PAGE_BYTES);
         let (entries, next) = if let Some(point) = listing.point {
-            let (page, next) = table.page_from(Key { point, bytes: first }, sizes, select);
+            let (page, next) = table.page_from(
+                Key {
+                    point,
+                    bytes: first,
+                },
+                sizes,
+                select,
+            );
             (page.entries, next)
         } else {
-            let page = table.sorted_page(Span { prefix, first, limit: None }, sizes, select);
+            let page = table.sorted_page(
+                Span {
+                    prefix,
+                    first,
+                    limit: None,
+                },
+                sizes,
+                select,
+            );
             (page.entries, page.next)
         };
         KeyPage {
-            keys: entries.into_iter().map(|(key, it)| (key.into(), it.expires_at)).collect(),
+            keys: entries
+                .into_iter()
+                .map(|(key, it)| (key.into(), it.expires_at))
+                .collect(),
             next: next.map(ByteBuf::from),
         }
     }

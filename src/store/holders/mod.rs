@@ -56,7 +56,11 @@ impl Holders {
     pub fn new(node: Node, local: Arc<Local>) -> Arc<Holders> {
         Arc::new(Holders {
             answers: Answers::new(local),
-            calls: Pool::new(node.member_dialer().for_slow_links(), StoreSyncClient::new, PAGE_TIMEOUTS),
+            calls: Pool::new(
+                node.member_dialer().for_slow_links(),
+                StoreSyncClient::new,
+                PAGE_TIMEOUTS,
+            ),
             node,
         })
     }
@@ -65,14 +69,23 @@ impl Holders {
     ///
     /// # Errors
     /// Fails if the holder does not answer within the epoch.
-    pub fn ask(&self, (epoch, after): (&Epoch, Index), to: &Location, topic: Topic) -> Result<Answer, StoreError> {
+    pub fn ask(
+        &self,
+        (epoch, after): (&Epoch, Index),
+        to: &Location,
+        topic: Topic,
+    ) -> Result<Answer, StoreError> {
         if epoch.is_over() {
             return Err(not_held());
         } else if *to == epoch.me.location {
             return self.answers.read(epoch, topic);
         }
         let epoch = (epoch.layout.identity, epoch.id);
-        let question = encode(&Question { epoch, after, topic });
+        let question = encode(&Question {
+            epoch,
+            after,
+            topic,
+        });
         match self.calls.call(to, |holder| holder.ask(question.clone())) {
             Ok(answer) => decode(&answer).map_err(|_| misfit()),
             Err(e) => {
@@ -101,8 +114,12 @@ impl Holders {
     pub fn ask_any(&self, key: Key<'_>, topic: impl Fn() -> Topic) -> Result<Answer, StoreError> {
         let local = &self.answers.local;
         let (epoch, mut answer) = (local.epoch().ok_or_else(not_held)?, Err(closed()));
-        for seat in epoch.seats_from_own().filter(|it| epoch.layout.shares[*it].held.contains(key.point)) {
-            answer = answer.or_else(|_| self.ask((&epoch, local.applied()), epoch.location(seat), topic()));
+        for seat in epoch
+            .seats_from_own()
+            .filter(|it| epoch.layout.shares[*it].held.contains(key.point))
+        {
+            answer = answer
+                .or_else(|_| self.ask((&epoch, local.applied()), epoch.location(seat), topic()));
         }
         answer
     }
@@ -114,7 +131,8 @@ impl Holders {
             let keys = Vec::from_iter(keys.iter_mut().filter(|(key, _)| held.contains(key.point)));
             let names = Vec::from_iter(keys.iter().map(|(key, _)| ByteBuf::from(key.bytes)));
             if !names.is_empty()
-                && let Ok(Answer::IdleTimes(times)) = self.ask((epoch, 0), epoch.location(seat), Topic::IdleTimes(names))
+                && let Ok(Answer::IdleTimes(times)) =
+                    self.ask((epoch, 0), epoch.location(seat), Topic::IdleTimes(names))
             {
                 for ((_, idle), time) in keys.into_iter().zip(times) {
                     **idle = time.unwrap_or(Duration::MAX).min(**idle);
@@ -127,7 +145,11 @@ impl Holders {
     pub fn list(&self, at: (&Epoch, Index), listing: &Listing) -> Result<KeyPage, StoreError> {
         let (mut pages, mut all) = (Vec::new(), KeyPage::default());
         for (seat, ranges) in whole_ring(at.0)? {
-            match self.ask(at, at.0.location(seat), Topic::Keys(ranges, listing.clone()))? {
+            match self.ask(
+                at,
+                at.0.location(seat),
+                Topic::Keys(ranges, listing.clone()),
+            )? {
                 Answer::Keys(page) => pages.push(page),
                 _ => return Err(misfit()),
             }
@@ -136,9 +158,14 @@ impl Holders {
             return Ok(pages.remove(0));
         }
         let place = |key: &ByteBuf| (listing.point.map(|_| Key::new(key).point), key.clone());
-        let end = pages.iter().filter_map(|page| page.next.as_ref().map(place)).min();
-        all.keys.extend(pages.into_iter().flat_map(|page| page.keys));
-        all.keys.retain(|(key, _)| end.as_ref().is_none_or(|end| place(key) < *end));
+        let end = pages
+            .iter()
+            .filter_map(|page| page.next.as_ref().map(place))
+            .min();
+        all.keys
+            .extend(pages.into_iter().flat_map(|page| page.keys));
+        all.keys
+            .retain(|(key, _)| end.as_ref().is_none_or(|end| place(key) < *end));
         all.keys.sort_by_cached_key(|(key, _)| place(key));
         let first_left_out = all.keys.get(listing.limit).map(|(key, _)| key.clone());
         all.keys.truncate(listing.limit);
@@ -154,16 +181,26 @@ impl Holders {
         }
         // Each table keeps count of the keys for which it is the first replica. Any other ranges take a scan.
         let questions: Vec<_> = if epoch.layout.is_settled() && !epoch.placement.is_empty() {
-            epoch.placement.members().map(|it| (&it.location, None)).collect()
+            epoch
+                .placement
+                .members()
+                .map(|it| (&it.location, None))
+                .collect()
         } else {
-            parts.into_iter().map(|(seat, ranges)| (epoch.location(seat), Some(ranges))).collect()
+            parts
+                .into_iter()
+                .map(|(seat, ranges)| (epoch.location(seat), Some(ranges)))
+                .collect()
         };
         let mut totals = [Count::default(); DATABASES];
         for (to, ranges) in questions {
             let Answer::Counts(counts) = self.ask(at, to, Topic::Counts(ranges))? else {
                 return Err(misfit());
             };
-            totals.iter_mut().zip(counts).for_each(|(total, count)| total.add(count));
+            totals
+                .iter_mut()
+                .zip(counts)
+                .for_each(|(total, count)| total.add(count));
         }
         Ok(totals)
     }

@@ -27,9 +27,16 @@ pub(crate) enum Topic {
     /// The entries of the first of these keys, as many as fit into a message.
     Entries(Vec<ByteBuf>),
     /// The digests of the buckets from `first` up to `end`, or of the first of them.
-    Digests { ranges: Ranges, first: usize, end: usize },
+    Digests {
+        ranges: Ranges,
+        first: usize,
+        end: usize,
+    },
     /// The first rows of these ranges, which lie in one stripe.
-    Rows { ranges: Ranges, after: Option<ByteBuf> },
+    Rows {
+        ranges: Ranges,
+        after: Option<ByteBuf>,
+    },
     /// The end of a sealed log, with its effects on these ranges.
     Tail(Ranges),
     /// A run of records of a large value that an earlier answer has named. The answer is [`Answer::Bytes`].
@@ -64,9 +71,16 @@ pub(crate) struct KeyPage {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Answer {
     Entries(Vec<Option<Shipped>>),
-    Digests { end: usize, buckets: Vec<(usize, u64)> },
+    Digests {
+        end: usize,
+        buckets: Vec<(usize, u64)>,
+    },
     /// `next` is the key after which the next page begins. No row has an effect of a frame after `until`.
-    Rows { rows: Vec<(ByteBuf, Shipped)>, next: Option<ByteBuf>, until: Index },
+    Rows {
+        rows: Vec<(ByteBuf, Shipped)>,
+        next: Option<ByteBuf>,
+        until: Index,
+    },
     Tail(Checkpoint),
     Bytes(ByteBuf),
     Keys(KeyPage),

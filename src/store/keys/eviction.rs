@@ -28,8 +28,15 @@ pub(crate) fn evict(log: &Log, cache: &CacheKeys) {
     memory.set_can_evict(!cache.is_empty());
     while !log.stopped.wait_for(pause) {
         memory_log.update(memory.full(local.table.usage()));
-        pause = if cache.is_empty() { FUTILE_PAUSE } else { PAUSE };
-        let Some(epoch) = local.epoch().filter(|_| memory.is_tight(local.table.usage())) else {
+        pause = if cache.is_empty() {
+            FUTILE_PAUSE
+        } else {
+            PAUSE
+        };
+        let Some(epoch) = local
+            .epoch()
+            .filter(|_| memory.is_tight(local.table.usage()))
+        else {
             memory.set_can_evict(!cache.is_empty());
             continue;
         };
@@ -45,7 +52,15 @@ pub(crate) fn evict(log: &Log, cache: &CacheKeys) {
             }
         }
         let candidates = sample.candidates.iter_mut();
-        let mut times = Vec::from_iter(candidates.map(|it| (Key { point: it.point, bytes: &it.key }, &mut it.idle)));
+        let mut times = Vec::from_iter(candidates.map(|it| {
+            (
+                Key {
+                    point: it.point,
+                    bytes: &it.key,
+                },
+                &mut it.idle,
+            )
+        }));
         log.holders.add_reads(&epoch, &mut times);
         let victims = sample.into_victims().into_iter();
         let victims = Vec::from_iter(victims.map(|it| (it.key.to_vec().into(), it.version)));

@@ -31,7 +31,12 @@ pub(crate) fn sweep(log: &Log, tidy: impl Fn()) {
         };
         // A node that is short of memory cannot wait for the others.
         let is_tight = local.memory.is_tight(local.table.usage());
-        let earlier = epoch.layout.shares.iter().take(if is_tight { 0 } else { epoch.seat.unwrap_or(0) });
+        let earlier =
+            epoch
+                .layout
+                .shares
+                .iter()
+                .take(if is_tight { 0 } else { epoch.seat.unwrap_or(0) });
         let own = &epoch.held - &Ranges::from_iter(earlier.map(|share| &share.held));
         if own.is_empty() {
             continue;

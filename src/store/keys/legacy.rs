@@ -36,7 +36,10 @@ pub(crate) struct Legacy {
 
 impl Legacy {
     pub fn new(keys: Keys) -> Legacy {
-        Legacy { keys, ring: Mutex::default() }
+        Legacy {
+            keys,
+            ring: Mutex::default(),
+        }
     }
 
     pub fn on_ring_change(&self) {
@@ -51,13 +54,19 @@ impl Legacy {
         let (local, (changed_at, had_legacy)) = (&self.keys.0.local, *self.ring.lock());
         // A node hands keys over before it is known as a legacy node, or as having left.
         let is_unknown = !had_legacy && !local.node.network().contains('/');
-        let age = changed_at.map(|at| at.elapsed()).filter(|age| *age < HANDOVER_TIME);
+        let age = changed_at
+            .map(|at| at.elapsed())
+            .filter(|age| *age < HANDOVER_TIME);
         let since = age.map(|age| local.clock() - age.as_millis() as i64);
         // A legacy node makes up an empty value for each key that it is asked for.
         if value.is_empty() && (since.is_some() || is_unknown || local.node.has_legacy()) {
             return Some(Ok(()));
         }
-        Some(self.keys.call(&Request::Handover(key.into(), value.into(), since?)).flatten())
+        Some(
+            self.keys
+                .call(&Request::Handover(key.into(), value.into(), since?))
+                .flatten(),
+        )
     }
 
     /// Compares a page now and then, and all pages after a change, until the log stops.
@@ -82,7 +91,10 @@ impl Legacy {
                     swept = None;
                 }
                 is_urgent &= next.is_some();
-                (cursor, pause) = (next.unwrap_or_default(), if is_urgent { PAUSE } else { IDLE_PAUSE });
+                (cursor, pause) = (
+                    next.unwrap_or_default(),
+                    if is_urgent { PAUSE } else { IDLE_PAUSE },
+                );
             }
         }
     }
@@ -96,13 +108,23 @@ impl Legacy {
         let (mut count, mut progress) = (0, (Instant::now(), usize::MAX));
         while let Some(at) = &cursor {
             let (keys, next) = self.page(epoch, at);
-            let values = keys.iter().filter(|key| log.local.table.read(Key::new(key)).is_some()).count();
-            let compared = self.compare(keys).ok().filter(|_| log.local.node.has_legacy());
+            let values = keys
+                .iter()
+                .filter(|key| log.local.table.read(Key::new(key)).is_some())
+                .count();
+            let compared = self
+                .compare(keys)
+                .ok()
+                .filter(|_| log.local.node.has_legacy());
             match compared.map(|it| it.owed) {
-                Some(0) => (cursor, count, progress) = (next, count + values, (Instant::now(), usize::MAX)),
+                Some(0) => {
+                    (cursor, count, progress) = (next, count + values, (Instant::now(), usize::MAX))
+                }
                 Some(owed) if owed < progress.1 => progress = (Instant::now(), owed),
                 _ if progress.0.elapsed() > GIVE_UP_AFTER || log.stopped.wait_for(PAUSE * 10) => {
-                    return Err(Error::NotHandedOver(log.local.table.keys().saturating_sub(count)));
+                    return Err(Error::NotHandedOver(
+                        log.local.table.keys().saturating_sub(count),
+                    ));
                 }
                 _ => (),
             }
@@ -119,10 +141,17 @@ impl Legacy {
         };
         let page = local.table.page(cursor, PAGE, STRIPES, |_| true, is_wanted);
         // A stamp matters by itself only if its key has been deleted.
-        let keys = page.entries.into_iter().filter_map(|(key, _)| match key.strip_prefix(STAMPS) {
-            Some(named) => local.table.read(Key::new(named)).is_none().then(|| named.to_vec()),
-            None => Some(key),
-        });
+        let keys = page
+            .entries
+            .into_iter()
+            .filter_map(|(key, _)| match key.strip_prefix(STAMPS) {
+                Some(named) => local
+                    .table
+                    .read(Key::new(named))
+                    .is_none()
+                    .then(|| named.to_vec()),
+                None => Some(key),
+            });
         (keys.map(ByteBuf::from).collect(), page.next)
     }
 

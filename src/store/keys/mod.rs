@@ -40,9 +40,9 @@ use crate::protocol::versions::Entry;
 
 pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
+pub(crate) use self::legacy::Legacy;
 pub(crate) use self::receipts::Attempt;
 pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
-pub(crate) use self::legacy::Legacy;
 pub(crate) use self::run::NATIVE;
 pub(crate) use self::watches::Watches;
 
@@ -54,7 +54,9 @@ impl Keys {
     /// Reads keys at one instant. If the values do not all fit into one message, it reads only the first keys.
     pub fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
         let entries = self.read(keys)?.into_iter();
-        Ok(entries.map(|entry| entry.map(|it| self.0.local.dated(it))).collect())
+        Ok(entries
+            .map(|entry| entry.map(|it| self.0.local.dated(it)))
+            .collect())
     }
 
     pub fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
@@ -64,7 +66,10 @@ impl Keys {
     /// Works like [`fetch_one`](Keys::fetch_one), but returns a value that fits into no message as its link.
     pub fn fetch_link(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
         let fetched = self.fetch_one(key);
-        if !fetched.as_ref().is_err_and(|e| e.kind() == RefusalKind::OverLimit) {
+        if !fetched
+            .as_ref()
+            .is_err_and(|e| e.kind() == RefusalKind::OverLimit)
+        {
             return fetched;
         }
         let topic = || Topic::Entries(vec![key.to_vec().into()]);
@@ -76,8 +81,17 @@ impl Keys {
     }
 
     /// Returns a run of the records of a large value whose link a holder has given out.
-    pub fn read_piece(&self, key: &[u8], id: ContentId, first: usize) -> Result<Vec<u8>, StoreError> {
-        match self.0.holders.ask_any(Key::new(key), || Topic::Piece(id, first))? {
+    pub fn read_piece(
+        &self,
+        key: &[u8],
+        id: ContentId,
+        first: usize,
+    ) -> Result<Vec<u8>, StoreError> {
+        match self
+            .0
+            .holders
+            .ask_any(Key::new(key), || Topic::Piece(id, first))?
+        {
             Answer::Bytes(piece) => Ok(piece.into_vec()),
             _ => Err(misfit()),
         }
@@ -131,7 +145,6 @@ impl Keys {
         writes: Vec<Write<'_>>,
         attempt: Option<Attempt>,
     ) -> Result<Option<usize>, StoreError> {
-        self.require(Feature::Transactions)?;
         self.check(&writes)?;
         let mut keys = Vec::from_iter(writes.iter().map(|write| write.key));
         keys.sort_unstable();
@@ -154,25 +167,23 @@ impl Keys {
     /// Fails if a write cannot be made.
     pub fn check_one(&self, write: &Write<'_>) -> Result<(), StoreError> {
         let value = write.change.value().unwrap_or_default();
-        self.0.local.limits.check_sizes(write.key.len(), value.len())?;
+        self.0
+            .local
+            .limits
+            .check_sizes(write.key.len(), value.len())?;
         if Link::within(value).is_some() {
             return Err(RefusalKind::Invalid.because("the value is a link without a content"));
-        }
-        if self.0.local.node.has_legacy() {
-            match write.change {
-                _ if write.if_version.is_some() => return Err(Feature::Conditions.refusal()),
-                Change::Put(_) if write.ttl.is_some() => return Err(Feature::Expiry.refusal()),
-                Change::Put(_) | Change::Delete => (),
-                Change::PutLarge(..) => return Err(Feature::LargeValues.refusal()),
-                Change::Increment(_) | Change::Touch | Change::KeepTtl(_) => return Err(Feature::Updates.refusal()),
-            }
         }
         check_key(write.key)
     }
 
     fn check(&self, writes: &[Write<'_>]) -> Result<(), StoreError> {
         writes.iter().try_for_each(|write| self.check_one(write))?;
-        let total: usize = writes.iter().filter_map(|it| it.change.value()).map(<[u8]>::len).sum();
+        let total: usize = writes
+            .iter()
+            .filter_map(|it| it.change.value())
+            .map(<[u8]>::len)
+            .sum();
         if total > MAX_VALUE {
             return Err(RefusalKind::OverLimit.because(format!(
                 "the values in this call have {total} bytes in total, but at most {MAX_VALUE} are accepted; \

@@ -75,7 +75,11 @@ impl Receipts {
     }
 
     /// Returns the result of an earlier attempt, or None if this attempt may run.
-    pub fn find(&self, draft: &Draft<'_>, attempt: &Attempt) -> Result<Option<Receipt>, StoreError> {
+    pub fn find(
+        &self,
+        draft: &Draft<'_>,
+        attempt: &Attempt,
+    ) -> Result<Option<Receipt>, StoreError> {
         let place = attempt.number.rem_euclid(PER_KEY) as u8;
         // Mutation: `*known == place` → `*known == place && false` fails `retried_on_the_log`.
         if let Some((_, receipt)) = self.receipts.iter().find(|(known, _)| *known == place) {
@@ -90,7 +94,8 @@ impl Receipts {
     }
 
     pub fn add(&mut self, attempt: &Attempt, receipt: Receipt) {
-        self.receipts.push((attempt.number.rem_euclid(PER_KEY) as u8, receipt));
+        self.receipts
+            .push((attempt.number.rem_euclid(PER_KEY) as u8, receipt));
         self.is_changed = true;
     }
 

@@ -8,6 +8,7 @@ use serde_bytes::{ByteBuf, Bytes};
 use super::receipts::Attempt;
 use crate::base::encoding::encode;
 use crate::base::refusal::StoreError;
+use crate::protocol::features::Feature;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::Executed;
 use crate::protocol::versions::{Entry, Value};
@@ -64,7 +65,9 @@ impl Request<'_> {
             }
             Request::Fetch(named) => keys.extend(named.iter().map(|key| key[..].into())),
             Request::Handover(key, ..) => keys.push(key[..].into()),
-            Request::Expire(named) | Request::Compare(named) => keys.extend(named.iter().map(|key| key[..].into())),
+            Request::Expire(named) | Request::Compare(named) => {
+                keys.extend(named.iter().map(|key| key[..].into()))
+            }
         }
         attempts.dedup_by_key(|attempt| attempt.group());
         keys.extend(attempts.iter().map(Attempt::receipt_key));
@@ -87,7 +90,24 @@ pub(crate) struct Write<'a> {
 
 impl<'a> Write<'a> {
     pub fn plain(key: &'a [u8], change: Change<'a>) -> Write<'a> {
-        Write { key, change, if_version: None, ttl: None, attempt: None }
+        Write {
+            key,
+            change,
+            if_version: None,
+            ttl: None,
+            attempt: None,
+        }
+    }
+
+    /// Returns what the write needs, if legacy nodes lack that.
+    pub(super) fn feature(&self) -> Option<Feature> {
+        match self.change {
+            _ if self.if_version.is_some() => Some(Feature::Conditions),
+            Change::Put(_) if self.ttl.is_some() => Some(Feature::Expiry),
+            Change::Put(_) | Change::Delete => None,
+            Change::PutLarge(..) => Some(Feature::LargeValues),
+            Change::Increment(_) | Change::Touch | Change::KeepTtl(_) => Some(Feature::Updates),
+        }
     }
 }
 
@@ -102,7 +122,10 @@ pub(crate) enum Change<'a> {
     /// Replaces the value, and keeps the expiry.
     KeepTtl(#[serde(with = "serde_bytes")] &'a [u8]),
     /// Puts a large value, given its link and all its records.
-    PutLarge(#[serde(with = "serde_bytes")] &'a [u8], #[serde(with = "serde_bytes")] &'a [u8]),
+    PutLarge(
+        #[serde(with = "serde_bytes")] &'a [u8],
+        #[serde(with = "serde_bytes")] &'a [u8],
+    ),
 }
 
 impl Change<'_> {

@@ -10,6 +10,7 @@ use super::request::{Change, Compared, Comparison, Expected, Fetched, Request, W
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::to_flat;
+use crate::protocol::features::Feature;
 use crate::protocol::large::{Assembly, Attachment, Link};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
@@ -21,7 +22,10 @@ use crate::store::legacy::ring::legacy_owner;
 use crate::store::log::{Allowance, Draft, Growth, Native, Received, is_owed, stamp_of};
 use crate::store::table::OVERHEAD as ROW_OVERHEAD;
 
-pub(crate) const NATIVE: Native = Native { run, keys: |request| decoded(request).keys() };
+pub(crate) const NATIVE: Native = Native {
+    run,
+    keys: |request| decoded(request).keys(),
+};
 
 /// A stamp that is younger than this many milliseconds comes from the comparison that a request has just caused.
 const FRESH_STAMP: i64 = 500;
@@ -49,7 +53,9 @@ fn run(draft: &mut Draft<'_>, requests: &[Received]) {
             }
             Request::Evict(victims) => encode(&evict(draft, &victims)),
             Request::Compare(keys) => encode(&compared(draft, &keys)),
-            Request::Handover(key, value, since) => encode(&take_over(draft, Key::new(key), value, since)),
+            Request::Handover(key, value, since) => {
+                encode(&take_over(draft, Key::new(key), value, since))
+            }
             Request::Names => {
                 draft.send_names(received);
                 Vec::new()
@@ -93,13 +99,18 @@ fn get(draft: &mut Draft<'_>, key: Key<'_>) -> Result<Option<Entry>, StoreError>
         return Ok(entry);
     }
     delete(draft, key, entry);
-    draft.local.expired.fetch_add(u64::from(!is_record(key.bytes)), Relaxed);
+    draft
+        .local
+        .expired
+        .fetch_add(u64::from(!is_record(key.bytes)), Relaxed);
     Ok(None)
 }
 
 fn delete(draft: &mut Draft<'_>, key: Key<'_>, entry: Option<Entry>) {
     let shrinkage = growth(key, entry.and_then(|it| it.value).as_ref(), None);
-    draft.admit(&[shrinkage], Allowance::Unlimited).expect("a deletion fits");
+    draft
+        .admit(&[shrinkage], Allowance::Unlimited)
+        .expect("a deletion fits");
     let (version, value) = (draft.next_version(), None);
     draft.put(key, Entry { version, value });
 }
@@ -108,7 +119,11 @@ fn evict(draft: &mut Draft<'_>, victims: &[(ByteBuf, i64)]) -> u64 {
     let mut evicted = 0;
     for (key, version) in victims {
         let key = Key::new(key);
-        if let Ok(entry @ Some(Entry { version: present, .. })) = get(draft, key)
+        if let Ok(
+            entry @ Some(Entry {
+                version: present, ..
+            }),
+        ) = get(draft, key)
             && present == *version
         {
             delete(draft, key, entry);
@@ -119,21 +134,42 @@ fn evict(draft: &mut Draft<'_>, victims: &[(ByteBuf, i64)]) -> u64 {
 }
 
 fn compared(draft: &Draft<'_>, keys: &[ByteBuf]) -> Compared {
-    let keys = || keys.iter().map(|key| Key::new(key)).filter(|key| draft.check_open(*key).is_ok());
-    let owed = keys().filter(|key| legacy_owner(&draft.local.node, *key).is_some_and(|it| is_owed(draft, &it, *key)));
+    let keys = || {
+        keys.iter()
+            .map(|key| Key::new(key))
+            .filter(|key| draft.check_open(*key).is_ok())
+    };
+    let owed = keys().filter(|key| {
+        legacy_owner(&draft.local.node, *key).is_some_and(|it| is_owed(draft, &it, *key))
+    });
     let mut stamps = keys().filter_map(|key| stamp_of(draft, key.bytes));
     let has_sent = stamps.any(|it| draft.time - written_at(it.version) < FRESH_STAMP);
-    Compared { owed: owed.count(), has_sent }
+    Compared {
+        owed: owed.count(),
+        has_sent,
+    }
 }
 
-fn take_over(draft: &mut Draft<'_>, key: Key<'_>, value: &[u8], since: i64) -> Result<(), StoreError> {
+fn take_over(
+    draft: &mut Draft<'_>,
+    key: Key<'_>,
+    value: &[u8],
+    since: i64,
+) -> Result<(), StoreError> {
     // A stamp is written after the version that it confirms, and an empty one stands for a deletion.
     let is_newer = match (get(draft, key)?, stamp_of(draft, key.bytes)) {
-        (Some(ours), stamp) => written_at(ours.version) >= since || stamp.is_some_and(|it| it.version < ours.version),
+        (Some(ours), stamp) => {
+            written_at(ours.version) >= since || stamp.is_some_and(|it| it.version < ours.version)
+        }
         (None, stamp) => stamp.is_some(),
     };
     if !is_newer {
-        write(draft, key, &Write::plain(key.bytes, Change::Put(value)), Allowance::Limit)?;
+        write(
+            draft,
+            key,
+            &Write::plain(key.bytes, Change::Put(value)),
+            Allowance::Limit,
+        )?;
     }
     Ok(())
 }
@@ -141,7 +177,11 @@ fn take_over(draft: &mut Draft<'_>, key: Key<'_>, value: &[u8], since: i64) -> R
 fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth {
     let size = |value: &Value| {
         let content = value.attachment().map_or(0, Attachment::memory);
-        (ROW_OVERHEAD + key.bytes.len() + value.len() + content + value.expires_at().map_or(0, |it| size_of_val(&it))) as i64
+        (ROW_OVERHEAD
+            + key.bytes.len()
+            + value.len()
+            + content
+            + value.expires_at().map_or(0, |it| size_of_val(&it))) as i64
     };
     Growth {
         point: key.point,
@@ -163,7 +203,10 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance)
     let placed = writes.iter().zip(draft.local.table.prefetching(points));
     let (mut results, mut open) = (Vec::with_capacity(writes.len()), None::<Receipts>);
     for (each, point) in placed {
-        let key = Key { point, bytes: each.key };
+        let key = Key {
+            point,
+            bytes: each.key,
+        };
         let Some(attempt) = &each.attempt else {
             results.push(write(draft, key, each, allowance));
             continue;
@@ -173,16 +216,21 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance)
         }
         let receipts = open.get_or_insert_with(|| Receipts::open(draft, attempt));
         // A closed range may open before the next attempt, so its refusal gets no receipt.
-        results.push(match draft.check_open(key).and_then(|()| receipts.find(draft, attempt)) {
-            Ok(Some(Receipt::Write(written))) => written,
-            Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
-            Ok(None) => {
-                let written = write(draft, key, each, allowance);
-                receipts.add(attempt, Receipt::Write(written.clone()));
-                written
-            }
-            Err(error) => Err(error),
-        });
+        results.push(
+            match draft
+                .check_open(key)
+                .and_then(|()| receipts.find(draft, attempt))
+            {
+                Ok(Some(Receipt::Write(written))) => written,
+                Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
+                Ok(None) => {
+                    let written = write(draft, key, each, allowance);
+                    receipts.add(attempt, Receipt::Write(written.clone()));
+                    written
+                }
+                Err(error) => Err(error),
+            },
+        );
     }
     open.into_iter().for_each(|receipts| receipts.save(draft));
     results
@@ -193,6 +241,9 @@ fn reused_id() -> StoreError {
 }
 
 fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>, allowance: Allowance) -> Written {
+    if let Some(feature) = write.feature().filter(|_| draft.local.node.has_legacy()) {
+        return Err(feature.refusal());
+    }
     let held = get(draft, key)?;
     let condition = write.if_version.map(Condition::Version);
     if let Some(outcome) = condition.and_then(|it| it.unmet(held.as_ref(), draft.time)) {
@@ -236,7 +287,10 @@ fn transact_once(
     (comparisons, writes): (&[Comparison<'_>], &[Write<'_>]),
     attempt: Option<Attempt>,
 ) -> Result<Option<usize>, StoreError> {
-    let mut keys = comparisons.iter().map(|it| it.key).chain(writes.iter().map(|it| it.key));
+    let mut keys = comparisons
+        .iter()
+        .map(|it| it.key)
+        .chain(writes.iter().map(|it| it.key));
     keys.try_for_each(|key| draft.check_open(Key::new(key)))?;
     let Some(attempt) = &attempt else {
         return transact(draft, comparisons, writes);
@@ -255,14 +309,23 @@ fn transact_once(
 }
 
 /// All keys must be open.
-fn transact(draft: &mut Draft<'_>, comparisons: &[Comparison<'_>], writes: &[Write<'_>]) -> Result<Option<usize>, StoreError> {
-    if let Some(differing) = comparisons.iter().position(|it| !holds(draft, it)) {
+fn transact(
+    draft: &mut Draft<'_>,
+    comparisons: &[Comparison<'_>],
+    writes: &[Write<'_>],
+) -> Result<Option<usize>, StoreError> {
+    if draft.local.node.has_legacy() {
+        return Err(Feature::Transactions.refusal());
+    } else if let Some(differing) = comparisons.iter().position(|it| !holds(draft, it)) {
         return Ok(Some(differing));
     }
     if draft.is_limited() {
         let mut changes = Vec::new();
         for write in writes {
-            let (key, after) = (Key::new(write.key), write.change.value().map(|it| Value::of(write.key, it)));
+            let (key, after) = (
+                Key::new(write.key),
+                write.change.value().map(|it| Value::of(write.key, it)),
+            );
             let before = get(draft, key)?.and_then(|entry| entry.value);
             changes.push(growth(key, before.as_ref(), after.as_ref()));
         }

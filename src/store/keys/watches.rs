@@ -61,7 +61,12 @@ impl Watches {
     }
 
     /// Reads `key` once its version differs from `version`, or after `timeout` milliseconds.
-    pub fn wait_for_change(&self, key: &[u8], version: i64, timeout: i32) -> Result<Option<Entry>, StoreError> {
+    pub fn wait_for_change(
+        &self,
+        key: &[u8],
+        version: i64,
+        timeout: i32,
+    ) -> Result<Option<Entry>, StoreError> {
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
         // The subscription begins before the first read, so that a write in between leaves a hint.
         let mut hints = self.local().hints.subscribe(key);
@@ -71,13 +76,20 @@ impl Watches {
             if entry.as_ref().map_or(0, |it| it.version) != version || Instant::now() >= until {
                 return Ok(entry);
             }
-            let look_again_at = self.expiry_of(entry).map_or(until, |expiry| expiry.min(until));
+            let look_again_at = self
+                .expiry_of(entry)
+                .map_or(until, |expiry| expiry.min(until));
             hints.wait(look_again_at);
         }
     }
 
     /// Returns the keys with `prefix` that may have changed since `cursor`.
-    pub fn wait_for_prefix(&self, prefix: &[u8], cursor: &[u8], timeout: i32) -> Result<ChangedKeys, StoreError> {
+    pub fn wait_for_prefix(
+        &self,
+        prefix: &[u8],
+        cursor: &[u8],
+        timeout: i32,
+    ) -> Result<ChangedKeys, StoreError> {
         let (_permit, until) = (self.admit(prefix)?, deadline_after(timeout)?);
         let (mut place, max_logs) = (Place::decode(cursor)?, self.admission.max_logs());
         let log = self.local().hints.log_of(prefix, max_logs);
@@ -90,26 +102,50 @@ impl Watches {
             news.keys.retain(|key| is_listed(key, prefix));
             place = news.next;
             if news.has_gap || !news.keys.is_empty() || Instant::now() >= until {
-                return Ok(ChangedKeys::new(news.keys, place.encode(), news.has_gap, self.local().date()));
+                return Ok(ChangedKeys::new(
+                    news.keys,
+                    place.encode(),
+                    news.has_gap,
+                    self.local().date(),
+                ));
             }
         }
     }
 
     /// Returns true once the lock `key` is free and the caller, who has `waited` for so many milliseconds, is next.
-    pub fn wait_for_lock(&self, key: &[u8], waited: i64, timeout: i32, is_forwarded: bool) -> Result<bool, StoreError> {
+    pub fn wait_for_lock(
+        &self,
+        key: &[u8],
+        waited: i64,
+        timeout: i32,
+        is_forwarded: bool,
+    ) -> Result<bool, StoreError> {
         self.keys.require(Feature::Locks)?;
         let (_permit, until) = (self.admit(key)?, deadline_after(timeout)?);
-        let _share = caller::address().map(|host| self.admission.admit_waiter(host)).transpose()?;
+        let _share = caller::address()
+            .map(|host| self.admission.admit_waiter(host))
+            .transpose()?;
         let epoch = self.local().epoch();
-        let holder = epoch.as_ref().and_then(|it| Some((it, it.first_holder(Key::new(key))?)));
-        let Some((epoch, seat)) = holder.filter(|(epoch, seat)| Some(*seat) != epoch.seat && !is_forwarded) else {
+        let holder = epoch
+            .as_ref()
+            .and_then(|it| Some((it, it.first_holder(Key::new(key))?)));
+        let Some((epoch, seat)) =
+            holder.filter(|(epoch, seat)| Some(*seat) != epoch.seat && !is_forwarded)
+        else {
             return self.queue_for_lock(key, waited, until);
         };
-        let (holder, timeout) = (epoch.location(seat), wait_millis(until.saturating_duration_since(Instant::now())));
+        let (holder, timeout) = (
+            epoch.location(seat),
+            wait_millis(until.saturating_duration_since(Instant::now())),
+        );
         let _permit = self.admission.admit_forwarding(holder)?;
-        let wait = |node: &mut crate::protocol::types::Client| node.wait_for_lock(key.to_vec(), waited, timeout, true);
+        let wait = |node: &mut crate::protocol::types::Client| {
+            node.wait_for_lock(key.to_vec(), waited, timeout, true)
+        };
         match self.admission.long_polls.call(holder, wait) {
-            Err(e) if e.refusal_kind() == Some(RefusalKind::OverLimit) => Err(RefusalKind::OverLimit.because(e.to_string())),
+            Err(e) if e.refusal_kind() == Some(RefusalKind::OverLimit) => {
+                Err(RefusalKind::OverLimit.because(e.to_string()))
+            }
             // The caller asks again, and keeps its place.
             Err(_) => Ok(self.keys.0.stopped.wait_for(RETRY_PAUSE)),
             Ok(is_next) => Ok(is_next),

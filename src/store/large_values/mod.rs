@@ -69,9 +69,11 @@ impl LargeValues {
             storage: storage.clone(),
             transfers: Transfers::new(view, storage, &loans),
             uploads: {
- let storage = storage.clone();
- Uploads::new(storage.limits.value, move |key, entry| storage.check_replicated_write(key, entry))
- },
+                let storage = storage.clone();
+                Uploads::new(storage.limits.value, move |key, entry| {
+                    storage.check_replicated_write(key, entry)
+                })
+            },
             loans,
         })
     }
@@ -258,7 +260,9 @@ impl LargeValues {
     /// Returns a sentence for each of the largest collections that are near their limit and have this primary.
     pub fn warnings(&self) -> Vec<String> {
         let (routing, max) = (self.view.routing(), self.storage.max_collection());
-        size_warnings(&self.storage.table, max, |key| routing.primary(key) == Some(routing.me()))
+        size_warnings(&self.storage.table, max, |key| {
+            routing.primary(key) == Some(routing.me())
+        })
     }
 
     /// Frees what is not needed any more, and then works on the disk or sleeps until `pause` has passed.

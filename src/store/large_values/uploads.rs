@@ -37,7 +37,10 @@ pub(crate) struct Uploads {
 }
 
 impl Uploads {
-    pub fn new(max_item: usize, check_room: impl Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync + 'static) -> Uploads {
+    pub fn new(
+        max_item: usize,
+        check_room: impl Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync + 'static,
+    ) -> Uploads {
         Uploads {
             check_room: Box::new(check_room),
             max_item,

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::ring::{check_ring, legacy_owner};
 use super::lag_tracker::LagTracker;
 use super::puts::{WaitingPut, WaitingPuts};
+use super::ring::{check_ring, legacy_owner};
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::locator::{TBaseSyncClient};
+use crate::locator::TBaseSyncClient;
 use crate::protocol::collections::to_flat;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;

@@ -16,7 +16,10 @@ pub(crate) fn legacy_owner(node: &Node, key: Key<'_>) -> Option<Location> {
     if !node.has_legacy() || is_record(key.bytes) {
         return None;
     }
-    node.ring().owner_at(key.point).cloned().filter(|owner| node.is_legacy(owner))
+    node.ring()
+        .owner_at(key.point)
+        .cloned()
+        .filter(|owner| node.is_legacy(owner))
 }
 
 /// Fails unless the legacy node has the same ring as this node. With a different ring it would forward our calls,

@@ -140,7 +140,9 @@ impl Disk {
 
     /// Returns for how long the present sync has been running.
     pub fn busy_for(&self) -> Duration {
-        self.busy_since.lock().map_or(Duration::ZERO, |it| it.elapsed())
+        self.busy_since
+            .lock()
+            .map_or(Duration::ZERO, |it| it.elapsed())
     }
 
     /// Returns how long a sync takes at present, and has that measured again. A node that is out of service makes no
@@ -160,14 +162,19 @@ impl Disk {
 
     /// Returns the free bytes, and the number below which the disk counts as full.
     pub fn space(&self, local: &Local) -> (u64, u64) {
-        (self.free_bytes.load(Relaxed), local.table.bytes() as u64 + SPARE_BYTES)
+        (
+            self.free_bytes.load(Relaxed),
+            local.table.bytes() as u64 + SPARE_BYTES,
+        )
     }
 
     /// Returns the reason with which writes of values are refused, if the disk is full.
     pub fn full(&self, local: &Local) -> Option<String> {
         let ((free, reserve), node) = (self.space(local), local.node.location());
         let lacking = reserve.checked_sub(free)?.div_ceil(1 << 20);
-        Some(format!("the disk of {node} is full; it needs {lacking} MiB more. Delete keys or other files"))
+        Some(format!(
+            "the disk of {node} is full; it needs {lacking} MiB more. Delete keys or other files"
+        ))
     }
 
     fn add(&self, job: Job) {
@@ -194,7 +201,8 @@ impl Disk {
             for header in to_write {
                 events.wait_for_table();
                 events.on_checkpointed(replace_journals(&self.path, local, header).map_err(failed));
-                self.snapshot_bytes.store(snapshot::size(&self.path), Relaxed);
+                self.snapshot_bytes
+                    .store(snapshot::size(&self.path), Relaxed);
                 open.fetch_sub(1, Relaxed);
             }
         };
@@ -202,7 +210,9 @@ impl Disk {
             let thread = thread::Builder::new().name("log snapshot".into());
             let snapshots = thread.spawn_scoped(scope, write_snapshots)?;
             let written = self.write_journals(local, events, (headers, open));
-            snapshots.join().unwrap_or_else(|panic| resume_unwind(panic));
+            snapshots
+                .join()
+                .unwrap_or_else(|panic| resume_unwind(panic));
             written
         });
         written.map_err(failed)
@@ -228,15 +238,21 @@ impl Disk {
                         (number, bytes) = (number + 1, 0);
                         journal = self.create_journal(number)?;
                         open.fetch_add(1, Relaxed);
-                        let header = Header { first_journal: number, checkpoint };
-                        headers.send(header).expect("the thread outlives its sender");
+                        let header = Header {
+                            first_journal: number,
+                            checkpoint,
+                        };
+                        headers
+                            .send(header)
+                            .expect("the thread outlives its sender");
                     }
                     Job::Probe if synced_at.elapsed() < SYNC_INTERVAL => (),
                     Job::Probe => bytes += journal.append(&Vec::<Record>::new())?,
                 }
             }
             let has_start = records.iter().any(|it| matches!(it, Record::Start(_)));
-            let must_sync = self.sync == SyncMode::Always || has_start || synced_at.elapsed() >= SYNC_INTERVAL;
+            let must_sync =
+                self.sync == SyncMode::Always || has_start || synced_at.elapsed() >= SYNC_INTERVAL;
             if must_sync && !(records.is_empty() && journal.is_synced()) {
                 synced_at = Instant::now();
             }
@@ -245,16 +261,31 @@ impl Disk {
                 events.on_checkpoint_due();
             }
         }
-        if journal.is_synced() { Ok(()) } else { journal.sync() }
+        if journal.is_synced() {
+            Ok(())
+        } else {
+            journal.sync()
+        }
     }
 
     /// Takes the records, and writes them as one block. Returns its size.
-    fn store(&self, journal: &mut BlockWriter, records: &mut Vec<Record>, events: &dyn DiskEvents, must_sync: bool) -> io::Result<u64> {
+    fn store(
+        &self,
+        journal: &mut BlockWriter,
+        records: &mut Vec<Record>,
+        events: &dyn DiskEvents,
+        must_sync: bool,
+    ) -> io::Result<u64> {
         let began = *self.busy_since.lock().insert(Instant::now());
-        let bytes = if records.is_empty() { 0 } else { journal.append(records)? };
+        let bytes = if records.is_empty() {
+            0
+        } else {
+            journal.append(records)?
+        };
         if must_sync && !journal.is_synced() {
             journal.sync()?;
-            self.sync_micros.store(began.elapsed().as_micros() as u64, Relaxed);
+            self.sync_micros
+                .store(began.elapsed().as_micros() as u64, Relaxed);
         }
         *self.busy_since.lock() = None;
         if !records.is_empty() {
@@ -264,15 +295,20 @@ impl Disk {
     }
 
     fn is_snapshot_due(&self, local: &Local, journal_bytes: u64) -> bool {
-        let (files, table) = (journal_bytes + self.snapshot_bytes.load(Relaxed), local.table.bytes() as u64);
+        let (files, table) = (
+            journal_bytes + self.snapshot_bytes.load(Relaxed),
+            local.table.bytes() as u64,
+        );
         // On a disk that is nearly full, a snapshot is worth a smaller gain, as long as it fits.
         let (free, reserve) = self.space(local);
-        let is_pressed = (table..2 * reserve).contains(&free) && files > table + table / 4 + MIN_FILES / 16;
+        let is_pressed =
+            (table..2 * reserve).contains(&free) && files > table + table / 4 + MIN_FILES / 16;
         is_pressed || files > MIN_FILES.max(3 * table)
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {
-        let mut journal = BlockWriter::create(&recovery::journal(&self.path, number))?.with_room_ahead();
+        let mut journal =
+            BlockWriter::create(&recovery::journal(&self.path, number))?.with_room_ahead();
         if self.sync == SyncMode::Interval {
             journal.append(&vec![Record::Interval])?;
             journal.sync()?;
@@ -283,9 +319,15 @@ impl Disk {
 
     /// Waits for work, or until a sync is due. Returns None once the disk is closed.
     fn next_jobs(&self, needs_sync: bool, synced_at: Instant) -> Option<Vec<Job>> {
-        let (mut queue, is_idle) = (self.queue.lock(), |it: &mut Option<Vec<Job>>| it.as_ref().is_some_and(Vec::is_empty));
+        let (mut queue, is_idle) = (self.queue.lock(), |it: &mut Option<Vec<Job>>| {
+            it.as_ref().is_some_and(Vec::is_empty)
+        });
         if needs_sync {
-            self.has_changed.wait_while_for(&mut queue, is_idle, SYNC_INTERVAL.saturating_sub(synced_at.elapsed()));
+            self.has_changed.wait_while_for(
+                &mut queue,
+                is_idle,
+                SYNC_INTERVAL.saturating_sub(synced_at.elapsed()),
+            );
         } else {
             self.has_changed.wait_while(&mut queue, is_idle);
         }

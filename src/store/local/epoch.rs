@@ -63,7 +63,8 @@ impl Epoch {
 
     /// Returns the holder of a key that all members agree on. Clients turn to its first replica, so that comes first.
     pub fn first_holder(&self, key: Key<'_>) -> Option<Seat> {
-        let holders = (0..self.size()).filter(|seat| self.layout.shares[*seat].held.contains(key.point));
+        let holders =
+            (0..self.size()).filter(|seat| self.layout.shares[*seat].held.contains(key.point));
         holders.min_by_key(|seat| !self.placement.is_primary(&self.members[*seat], key))
     }
 

@@ -178,7 +178,10 @@ impl Frame {
 
     pub fn keys(&self) -> impl Iterator<Item = Key<'_>> {
         let effects = values::<Effect<'_>>(&self.effects).zip(self.points());
-        effects.map(|(effect, point)| Key { point, bytes: effect.key })
+        effects.map(|(effect, point)| Key {
+            point,
+            bytes: effect.key,
+        })
     }
 
     /// Yields the points of the keys that the effects name.
@@ -204,7 +207,8 @@ impl Frame {
                 (None, _) => outcome.has_deleted |= table.remove_older(key, version),
                 (Some(value), None) => writer.put(key, version, value, effect.expires_at),
                 (Some(link), Some(source)) => {
-                    let known = Link::within(link).and_then(|it| self.contents.get(&it.id).cloned());
+                    let known =
+                        Link::within(link).and_then(|it| self.contents.get(&it.id).cloned());
                     let Ok(content) = known.map_or_else(|| source.build(table, key, link), Ok)
                     else {
                         outcome.lacks_base |= held.contains(point);

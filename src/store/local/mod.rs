@@ -46,9 +46,9 @@ use crate::sys::{Block, Condvar, Instant, Mutex, Recycled, mpsc};
 pub(crate) use self::disk::{Checkpoint, Disk, DiskEvents, NodeRecord, Record, Standing, Start};
 pub(crate) use self::epoch::Epoch;
 pub(crate) use self::frame::{Databases, Frame};
-pub(crate) use super::consensus::layout::Index;
 pub(crate) use self::read::{Obstacle, Read};
 pub(crate) use self::room::Room;
+pub(crate) use super::consensus::layout::Index;
 
 /// The number of marks. With a thousand keys in the tail, three in a hundred other keys share one of their marks.
 const MARKS: usize = 1 << 15;
@@ -105,7 +105,12 @@ pub(crate) struct Local {
 
 impl Local {
     /// `table` has the frames up to `applied`.
-    pub fn new(node: Node, agreement: Arc<Agreement>, limits: StoreLimits, (table, applied): (Table, Index)) -> Arc<Local> {
+    pub fn new(
+        node: Node,
+        agreement: Arc<Agreement>,
+        limits: StoreLimits,
+        (table, applied): (Table, Index),
+    ) -> Arc<Local> {
         let own = ProcessId::new(node.location().clone(), 0);
         Arc::new(Local {
             table,
@@ -166,9 +171,11 @@ impl Local {
 
     /// Returns this epoch as soon as it has begun, or None if it is over or has not begun by the deadline.
     pub fn wait_for_epoch(&self, id: ConfigurationId, deadline: Instant) -> Option<Arc<Epoch>> {
-        let is_behind = |_: &mut Vec<Waiting>| self.epoch.load().as_ref().is_none_or(|it| it.id < id);
+        let is_behind =
+            |_: &mut Vec<Waiting>| self.epoch.load().as_ref().is_none_or(|it| it.id < id);
         let time = deadline.saturating_duration_since(Instant::now());
-        self.has_begun.wait_while_for(&mut self.waiting.lock(), is_behind, time);
+        self.has_begun
+            .wait_while_for(&mut self.waiting.lock(), is_behind, time);
         self.epoch().filter(|epoch| epoch.id == id)
     }
 
@@ -245,7 +252,10 @@ impl Local {
             self.keep_for_snapshots(epoch, frame);
         }
         self.applying.store(frame.index, Release);
-        let outcome = frame.apply(&self.table, epoch.as_ref().map_or(&NO_RANGES, |it| &it.held));
+        let outcome = frame.apply(
+            &self.table,
+            epoch.as_ref().map_or(&NO_RANGES, |it| &it.held),
+        );
         assert!(!outcome.lacks_base, "a patch applies to the stored value");
         self.needs_tidying.fetch_or(outcome.has_deleted, Relaxed);
         self.applied.store(frame.index, Release);
@@ -256,7 +266,9 @@ impl Local {
         if frame.flushed != Databases::NONE {
             self.hints.interrupt_all();
         } else if self.hints.has_watchers() {
-            frame.keys().for_each(|key| self.hints.on_committed(key.bytes));
+            frame
+                .keys()
+                .for_each(|key| self.hints.on_committed(key.bytes));
         }
     }
 
@@ -264,7 +276,10 @@ impl Local {
         if frame.flushed != Databases::NONE {
             return self.snapshots.end_all();
         }
-        for key in frame.keys().filter(|key| epoch.placement.is_primary(&epoch.me, *key)) {
+        for key in frame
+            .keys()
+            .filter(|key| epoch.placement.is_primary(&epoch.me, *key))
+        {
             self.snapshots.on_write(key, self.table.read(key).as_ref());
         }
     }

@@ -28,10 +28,16 @@ impl Room {
 
 impl Local {
     /// Fails if the collection that `entry` links to is too large, before a client has sent it.
-    pub fn check_upload(&self, key: Key<'_>, entry: &Entry, max_collection: usize) -> Result<(), StoreError> {
+    pub fn check_upload(
+        &self,
+        key: Key<'_>,
+        entry: &Entry,
+        max_collection: usize,
+    ) -> Result<(), StoreError> {
         self.limits.check_sizes(key.bytes.len(), 0)?;
         if entry.size() > max_collection {
-            let reason = format!("the collection has more than {max_collection} bytes; see --max-value");
+            let reason =
+                format!("the collection has more than {max_collection} bytes; see --max-value");
             return Err(RefusalKind::OverLimit.because(reason));
         }
         self.limits.check_memory(entry.size(), 0)

@@ -223,7 +223,9 @@ impl<C> Core<C> {
     pub fn laggards(&self) -> Vec<Seat> {
         match &self.role {
             Role::Leader(leader) => leader.laggards(&self.member),
-            Role::Follower(follower) if self.member.origin.is_stalled(self.member.now) => vec![follower.leader],
+            Role::Follower(follower) if self.member.origin.is_stalled(self.member.now) => {
+                vec![follower.leader]
+            }
             Role::Follower(_) | Role::Sealed => Vec::new(),
         }
     }
@@ -244,7 +246,9 @@ impl<C> Core<C> {
     /// Gives up all requests whose callers are waiting.
     pub fn give_up(&mut self) {
         let callers = self.member.origin.give_up_limited();
-        self.member.outputs.extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
+        self.member
+            .outputs
+            .extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
     }
 
     /// Returns the number of this node's requests that have no reply yet.

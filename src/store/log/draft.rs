@@ -116,8 +116,13 @@ impl<'a> Draft<'a> {
         let epoch = self.epoch();
         if !epoch.held.is_all() {
             let keys = keys();
-            let is_foreign = |key: &Key<'_>| !epoch.held.contains(key.point) && !epoch.closed.contains(key.point);
-            let foreign = keys.iter().map(|key| Key::new(key.as_ref())).filter(is_foreign);
+            let is_foreign = |key: &Key<'_>| {
+                !epoch.held.contains(key.point) && !epoch.closed.contains(key.point)
+            };
+            let foreign = keys
+                .iter()
+                .map(|key| Key::new(key.as_ref()))
+                .filter(is_foreign);
             let missing = foreign.filter(|key| self.changed(*key).is_none());
             self.foreign.fetch(missing.collect(), self.applied);
         }
@@ -170,7 +175,9 @@ impl<'a> Draft<'a> {
 
     /// Begins a snapshot at all members, after this frame.
     pub fn begin_snapshot(&mut self, id: i64) {
-        self.mail.iter_mut().for_each(|mail| mail.notes.push(Note::Snapshot(id)));
+        self.mail
+            .iter_mut()
+            .for_each(|mail| mail.notes.push(Note::Snapshot(id)));
     }
 
     /// Makes room for this many more changed keys.
@@ -200,7 +207,10 @@ impl<'a> Draft<'a> {
     /// Empties databases. This must precede all other effects of the frame.
     pub fn flush(&mut self, databases: Databases) {
         assert!(self.changes.entries.is_empty(), "a flush comes first");
-        assert!(self.epoch().closed.is_empty(), "a closed range never changes");
+        assert!(
+            self.epoch().closed.is_empty(),
+            "a closed range never changes"
+        );
         self.foreign.clear();
         self.changes.flushed = databases;
         self.frame.flushed = databases;
@@ -221,18 +231,26 @@ impl<'a> Draft<'a> {
     /// Lists keys as the earlier frames have left them. Call [`wait_for_tail`](Draft::wait_for_tail) first.
     pub fn list(&self, listing: &Listing) -> Result<KeyPage, StoreError> {
         let at = (self.epoch(), self.frame.index - 1);
-        self.foreign.holders.list(at, listing).map_err(|e| self.foreign.fail(e))
+        self.foreign
+            .holders
+            .list(at, listing)
+            .map_err(|e| self.foreign.fail(e))
     }
 
     /// Counts keys in the same way.
     pub fn count(&self) -> Result<[Count; DATABASES], StoreError> {
         let at = (self.epoch(), self.frame.index - 1);
-        self.foreign.holders.count(at).map_err(|e| self.foreign.fail(e))
+        self.foreign
+            .holders
+            .count(at)
+            .map_err(|e| self.foreign.fail(e))
     }
 
     /// Lowers the idle time of a key to the shortest that another holder reports.
     pub fn add_reads(&self, key: Key<'_>, idle: &mut Duration) {
-        self.foreign.holders.add_reads(self.epoch(), &mut [(key, idle)]);
+        self.foreign
+            .holders
+            .add_reads(self.epoch(), &mut [(key, idle)]);
     }
 
     /// Sends a message to the Redis port of a member, when the frame commits.

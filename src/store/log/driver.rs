@@ -24,7 +24,7 @@ use arc_swap::ArcSwap;
 use smallvec::SmallVec;
 
 use super::core::{Committed, Core, Fate, Output, Patience, REQUEST_TICKS};
-use super::executor::{Executor, Port, Native};
+use super::executor::{Executor, Native, Port};
 use super::foreign::Foreign;
 use super::link::Link;
 use super::message::{Body, Language, Message, Note};
@@ -99,7 +99,8 @@ struct State {
 impl State {
     fn set_room(&mut self, seat: Seat, room: Room) {
         self.rooms[seat] = room;
-        self.core.set_making_room(self.rooms.iter().any(Room::is_being_made));
+        self.core
+            .set_making_room(self.rooms.iter().any(Room::is_being_made));
     }
 }
 
@@ -142,7 +143,10 @@ impl Log {
             agreement,
             native,
             port: OnceLock::new(),
-            claim: ArcSwap::from_pointee(Claim { offer, ..Claim::default() }),
+            claim: ArcSwap::from_pointee(Claim {
+                offer,
+                ..Claim::default()
+            }),
             on_claim: OnceLock::new(),
             state: Mutex::new(State {
                 core: Core::new(recovered),
@@ -208,7 +212,12 @@ impl Log {
     pub fn laggards(&self) -> Vec<Location> {
         let state = self.state.lock();
         let location = |seat| Some(state.epoch.as_ref()?.location(seat).clone());
-        state.core.laggards().into_iter().filter_map(location).collect()
+        state
+            .core
+            .laggards()
+            .into_iter()
+            .filter_map(location)
+            .collect()
     }
 
     /// Tells the leader how much room this node has, unless it knows that.
@@ -221,7 +230,9 @@ impl Log {
     fn update_room(&self, state: &mut State) -> Option<Arc<Link>> {
         let epoch = state.epoch.as_ref()?;
         let (seat, leader) = (epoch.seat?, epoch.layout.leader);
-        let mut room = self.local.room(self.disk.as_ref().and_then(|it| it.full(&self.local)));
+        let mut room = self
+            .local
+            .room(self.disk.as_ref().and_then(|it| it.full(&self.local)));
         if room.limit.is_none() {
             (room.used, room.applied) = (0, Index::MAX);
         }
@@ -238,7 +249,9 @@ impl Log {
     /// Stops serving, and ends the threads.
     pub fn stop(&self) {
         self.stopped.request();
-        self.local.set_refusal(Some(RefusalKind::Unavailable.because("this node is stopping")));
+        self.local.set_refusal(Some(
+            RefusalKind::Unavailable.because("this node is stopping"),
+        ));
         let state = self.state.lock();
         state.links.values().for_each(|link| link.close());
         drop(state);
@@ -336,8 +349,14 @@ impl Log {
                     link.flush();
                 }
             }
-            if self.disk.as_ref().is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT) {
-                self.fail(Error::Data(format!("a sync of the data directory has taken {DISK_TIMEOUT:?}")));
+            if self
+                .disk
+                .as_ref()
+                .is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT)
+            {
+                self.fail(Error::Data(format!(
+                    "a sync of the data directory has taken {DISK_TIMEOUT:?}"
+                )));
             }
         }
     }
@@ -373,7 +392,8 @@ impl Log {
                 Executor::new(&self.local, foreign, self.native)
             });
             executor.rooms.set_reports(rooms);
-            let propose = |slices| self.step_in(&epoch, |state| state.core.propose(slices)) == Some(true);
+            let propose =
+                |slices| self.step_in(&epoch, |state| state.core.propose(slices)) == Some(true);
             if executor.run(batch, port.as_deref(), &propose).is_err() {
                 self.step_in(&epoch, |state| state.core.seal());
             }
@@ -411,7 +431,9 @@ impl Log {
                 Output::Gap => state.deliveries.push_back(Delivery::Gap),
                 Output::Skip(index) => state.deliveries.push_back(Delivery::Skip(index)),
                 Output::CatchUp(frame) => state.deliveries.push_back(Delivery::CatchUp(frame)),
-                Output::GiveUp((caller, fate)) => state.deliveries.push_back(Delivery::GiveUp(caller, fate)),
+                Output::GiveUp((caller, fate)) => {
+                    state.deliveries.push_back(Delivery::GiveUp(caller, fate))
+                }
             }
         }
         // A thread that has added no delivery must not wait for other threads' deliveries. It may be an event loop.
@@ -438,7 +460,9 @@ impl Log {
             Record::Frame { frame, .. } => self.local.expect(frame),
             Record::Start(start) => {
                 let epoch = state.epoch.clone().expect("a start has an epoch");
-                state.deliveries.push_back(Delivery::Start(epoch, start.emptied.clone()));
+                state
+                    .deliveries
+                    .push_back(Delivery::Start(epoch, start.emptied.clone()));
             }
             Record::Commit(_) | Record::Interval => (),
         }
@@ -471,7 +495,8 @@ impl Log {
         match fate {
             Fate::Unknown => outcome_unknown(),
             Fate::NotRun => self.local.check_serving().err().unwrap_or_else(|| {
-                RefusalKind::Unavailable.because("the members have not agreed on a leader within ten seconds")
+                RefusalKind::Unavailable
+                    .because("the members have not agreed on a leader within ten seconds")
             }),
         }
     }
@@ -483,7 +508,10 @@ impl Log {
         for note in &slice.mail.notes {
             match note {
                 Note::Changed(key) => local.hints.on_committed(key),
-                Note::Snapshot(id) => local.snapshots.begin(*id, Snapshots::room(local.limits.memory, local.table.bytes())),
+                Note::Snapshot(id) => local.snapshots.begin(
+                    *id,
+                    Snapshots::room(local.limits.memory, local.table.bytes()),
+                ),
                 Note::Refused(bytes) => local.memory.on_refused(*bytes),
             }
         }

@@ -96,8 +96,14 @@ impl<'a> Executor<'a> {
     ///
     /// Each language gets a frame of its own, because the Redis port keeps its keys open until its frame ends. That
     /// reorders only requests of different clients.
-    pub fn run(&mut self, mut batch: Vec<Received>, port: Option<&dyn Port>, propose: Propose<'_>) -> Result<(), Dropped> {
-        let is_native = |it: &mut Received| matches!(it.request.language, Language::Keys | Language::Upkeep);
+    pub fn run(
+        &mut self,
+        mut batch: Vec<Received>,
+        port: Option<&dyn Port>,
+        propose: Propose<'_>,
+    ) -> Result<(), Dropped> {
+        let is_native =
+            |it: &mut Received| matches!(it.request.language, Language::Keys | Language::Upkeep);
         let native = Vec::from_iter(batch.extract_if(.., is_native));
         let (Native { run, keys }, mut has_waiters) = (self.native, false);
         let mut observe = |executor: &Self| {
@@ -105,13 +111,18 @@ impl<'a> Executor<'a> {
             has_waiters |= port.is_some_and(|port| port.observe(&mut changes.keys()));
         };
         if self.local.node.has_legacy() {
-            let of_redis = port.iter().flat_map(|port| batch.iter().flat_map(|it| port.keys(it)));
+            let of_redis = port
+                .iter()
+                .flat_map(|port| batch.iter().flat_map(|it| port.keys(it)));
             let named = native.iter().flat_map(keys).chain(of_redis).collect();
             self.make_frame(|draft, mirror| mirror.before(draft, named), propose)?;
             observe(self);
         }
         if !native.is_empty() {
-            self.make_frame(|draft, mirror| mirror.around(draft, |draft| run(draft, &native)), propose)?;
+            self.make_frame(
+                |draft, mirror| mirror.around(draft, |draft| run(draft, &native)),
+                propose,
+            )?;
             observe(self);
         }
         let mut rest = &batch[..];
@@ -125,7 +136,11 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    fn make_frame<T>(&mut self, run: impl FnOnce(&mut Draft<'_>, &mut Mirror) -> T, propose: Propose<'_>) -> Result<T, Dropped> {
+    fn make_frame<T>(
+        &mut self,
+        run: impl FnOnce(&mut Draft<'_>, &mut Mirror) -> T,
+        propose: Propose<'_>,
+    ) -> Result<T, Dropped> {
         if self.foreign.is_loan_due() {
             let drained = self.local.wait_until_applied(self.end.0, call_deadline());
             drained.map_err(|_| Dropped)?;
@@ -135,15 +150,24 @@ impl<'a> Executor<'a> {
         let applied = self.local.applied();
         self.tail.retain(|changes| changes.index > applied);
         self.rooms.begin_frame(self.end.0 + 1);
-        let mut draft = Draft::new((self.local, &self.foreign, &self.rooms), &self.tail, self.end);
+        let mut draft = Draft::new(
+            (self.local, &self.foreign, &self.rooms),
+            &self.tail,
+            self.end,
+        );
         let result = run(&mut draft, &mut self.mirror);
-        self.watching.extend(draft.watching.iter().map(|seat| (*seat, Instant::now())));
+        self.watching
+            .extend(draft.watching.iter().map(|seat| (*seat, Instant::now())));
         let (frame, mut mail, changes) = draft.finish();
         self.add_notes(&frame, &mut mail);
         self.end = (frame.index, frame.version);
         self.tail.push_back(changes);
         let frame = Arc::new(frame);
-        let slices = self.rooms.followed.iter().map(|ranges| frame.select(ranges));
+        let slices = self
+            .rooms
+            .followed
+            .iter()
+            .map(|ranges| frame.select(ranges));
         if self.foreign.has_failed() || !propose(slices.zip(mail).collect()) {
             return Err(Dropped);
         }
@@ -151,10 +175,15 @@ impl<'a> Executor<'a> {
     }
 
     fn add_notes(&mut self, frame: &Frame, mail: &mut [Mail]) {
-        self.watching.retain(|_, asked| asked.elapsed() < NAMES_TIME);
+        self.watching
+            .retain(|_, asked| asked.elapsed() < NAMES_TIME);
         for seat in self.watching.keys() {
-            let others = frame.keys().filter(|key| !self.rooms.followed[*seat].contains(key.point));
-            mail[*seat].notes.extend(others.map(|key| Note::Changed(key.bytes.to_vec().into())));
+            let others = frame
+                .keys()
+                .filter(|key| !self.rooms.followed[*seat].contains(key.point));
+            mail[*seat]
+                .notes
+                .extend(others.map(|key| Note::Changed(key.bytes.to_vec().into())));
         }
         if let Some((seat, bytes)) = self.rooms.refused.take() {
             mail[seat].notes.push(Note::Refused(bytes));

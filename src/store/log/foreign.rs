@@ -50,9 +50,15 @@ impl Cache {
     }
 
     fn insert(&mut self, key: &[u8], entry: Option<Entry>) {
-        let size = |entry: &Option<Entry>| OVERHEAD + key.len() + entry.as_ref().map_or(0, Entry::value_len);
+        let size = |entry: &Option<Entry>| {
+            OVERHEAD + key.len() + entry.as_ref().map_or(0, Entry::value_len)
+        };
         self.young_bytes += size(&entry);
-        self.young_bytes -= self.young.insert(key.into(), entry).as_ref().map_or(0, size);
+        self.young_bytes -= self
+            .young
+            .insert(key.into(), entry)
+            .as_ref()
+            .map_or(0, size);
     }
 }
 
@@ -101,10 +107,22 @@ impl Foreign {
         keys.dedup();
         let shares = &self.epoch.layout.shares;
         while !keys.is_empty() && !self.has_failed() {
-            let count = |seat: &usize| keys.iter().filter(|it| shares[*seat].held.contains(it.point)).count();
-            let seat = self.epoch.seats_from_own().max_by_key(count).expect("there are members");
-            let asked = Vec::from_iter(keys.extract_if(.., |key| shares[seat].held.contains(key.point)));
-            assert!(!asked.is_empty(), "every range that is not closed has a holder");
+            let count = |seat: &usize| {
+                keys.iter()
+                    .filter(|it| shares[*seat].held.contains(it.point))
+                    .count()
+            };
+            let seat = self
+                .epoch
+                .seats_from_own()
+                .max_by_key(count)
+                .expect("there are members");
+            let asked =
+                Vec::from_iter(keys.extract_if(.., |key| shares[seat].held.contains(key.point)));
+            assert!(
+                !asked.is_empty(),
+                "every range that is not closed has a holder"
+            );
             if let Err(error) = self.fetch_from(self.epoch.location(seat), &asked, applied) {
                 self.fail(error);
             }
@@ -129,7 +147,9 @@ impl Foreign {
 
     /// Returns true if a holder might soon drop a large value whose chunks are still being read.
     pub fn is_loan_due(&self) -> bool {
-        self.borrowed_at.get().is_some_and(|at| at.elapsed() > LOAN_TIME / 3)
+        self.borrowed_at
+            .get()
+            .is_some_and(|at| at.elapsed() > LOAN_TIME / 3)
     }
 
     pub fn clear(&self) {
@@ -142,15 +162,27 @@ impl Foreign {
         self.borrowed_at.set(None);
     }
 
-    fn fetch_from(&self, holder: &Location, mut keys: &[Key<'_>], applied: Index) -> Result<(), StoreError> {
+    fn fetch_from(
+        &self,
+        holder: &Location,
+        mut keys: &[Key<'_>],
+        applied: Index,
+    ) -> Result<(), StoreError> {
         while !keys.is_empty() {
             let mut bytes = 0;
             let fits = |key: &&Key<'_>| {
                 bytes += key.bytes.len();
                 bytes - key.bytes.len() < QUESTION_BYTES
             };
-            let asked = keys.iter().take_while(fits).map(|key| ByteBuf::from(key.bytes));
-            let answer = self.holders.ask((&self.epoch, applied), holder, Topic::Entries(asked.collect()))?;
+            let asked = keys
+                .iter()
+                .take_while(fits)
+                .map(|key| ByteBuf::from(key.bytes));
+            let answer = self.holders.ask(
+                (&self.epoch, applied),
+                holder,
+                Topic::Entries(asked.collect()),
+            )?;
             let Answer::Entries(entries) = answer else {
                 return Err(misfit());
             };
@@ -167,7 +199,8 @@ impl Foreign {
         let link = Link::within(&shipped.value);
         let mut entry = shipped.into_entry(key);
         if let Some(link) = link {
-            self.borrowed_at.update(|at| at.or_else(|| Some(Instant::now())));
+            self.borrowed_at
+                .update(|at| at.or_else(|| Some(Instant::now())));
             let source = Arc::new(Loan {
                 holders: self.holders.clone(),
                 epoch: self.epoch.clone(),

@@ -83,7 +83,9 @@ impl Link {
         stream.write_all(&bytes, SILENCE).map_err(failed)?;
         stream.read_exact(&mut bytes).map_err(failed)?;
         if bytes != opening(REPLY) {
-            return Err(Error::Usage(format!("{leader} has refused a link of the log")));
+            return Err(Error::Usage(format!(
+                "{leader} has refused a link of the log"
+            )));
         }
         Link::new(stream).map_err(Error::Io)
     }
@@ -112,7 +114,11 @@ impl Link {
                 let length = (bytes.len() - start - LENGTH) as u64;
                 bytes[start..][..LENGTH].copy_from_slice(&length.to_le_bytes());
             }
-            let sealed = self.stream.tls.as_ref().map_or(Ok(()), |tls| tls.encrypt(&mut bytes));
+            let sealed = self
+                .stream
+                .tls
+                .as_ref()
+                .map_or(Ok(()), |tls| tls.encrypt(&mut bytes));
             let Ok(sent) = sealed.and_then(|()| send_now(&self.stream.tcp, &bytes)) else {
                 return self.close();
             };
@@ -144,7 +150,10 @@ impl Link {
             outbox.writer = Writer::Busy;
             drop(outbox);
             // The bytes are encrypted already.
-            if Stream::new(self.stream.tcp.clone(), None).write_all(&bytes, SILENCE).is_err() {
+            if Stream::new(self.stream.tcp.clone(), None)
+                .write_all(&bytes, SILENCE)
+                .is_err()
+            {
                 return self.close();
             }
             let mut outbox = self.outbox.lock();

@@ -37,6 +37,9 @@ const TIMEOUTS: Timeouts = Timeouts::of_millis(200, 300);
 /// All writes wait while the leader calls legacy nodes, so it begins no call for a frame after this time.
 const CALLS_TIME: Duration = Duration::from_millis(300);
 
+/// The number of puts that one `ping` confirms. A legacy node processes them in a few milliseconds.
+const PUTS: usize = 64;
+
 /// A legacy node that has not answered is left alone for this long.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -56,9 +59,9 @@ pub(super) struct Mirror {
 impl Mirror {
     /// Compares the keys that requests are about to use, and those that could not be sent earlier.
     pub fn before(&mut self, draft: &mut Draft<'_>, keys: Vec<KeyBytes>) {
-        let (named, mut missed) = (BTreeSet::from_iter(keys), mem::take(&mut self.missed));
-        missed.retain(|key| !named.contains(key));
-        self.compare(draft, named.into_iter().chain(missed));
+        let mut missed = mem::take(&mut self.missed);
+        missed.extend(keys);
+        self.compare(draft, missed.into_iter());
     }
 
     /// Calls `run`, and sends the keys that it has changed.
@@ -90,20 +93,23 @@ impl Mirror {
         }
         self.failed_at.retain(|_, at| at.elapsed() < PAUSE);
         for (owner, keys) in by_owner {
-            // A leader without a lease may have old values.
-            let may_call = |draft: &Draft<'_>| Instant::now() < deadline && draft.local.has_lease(draft.epoch());
             let compare_all = |client: &mut Client| {
-                check_ring(node, &owner, client)?;
-                for key in &keys {
-                    if may_call(draft) {
-                        compare(draft, (client, &owner), Key::new(key))?;
-                    }
+                Visit {
+                    draft,
+                    client,
+                    owner: &owner,
+                    deadline,
                 }
-                Ok(())
+                .compare(&keys)
             };
             if Instant::now() < deadline
                 && !self.failed_at.contains_key(&owner)
-                && let Err(e) = node.member_dialer().call_with_timeouts(TIMEOUTS, StoreSyncClient::new, &owner, compare_all)
+                && let Err(e) = node.member_dialer().call_with_timeouts(
+                    TIMEOUTS,
+                    StoreSyncClient::new,
+                    &owner,
+                    compare_all,
+                )
             {
                 debug!("could not compare keys with a legacy node: {e}");
                 if e.is_unreachable() {
@@ -111,31 +117,91 @@ impl Mirror {
                 }
                 self.failed_at.insert(owner.clone(), Instant::now());
             }
-            let owed = keys.into_iter().filter(|key| is_owed(draft, &owner, Key::new(key)));
-            self.missed.extend(owed.take(MAX_MISSED.saturating_sub(self.missed.len())));
+            let owed = keys
+                .into_iter()
+                .filter(|key| is_owed(draft, &owner, Key::new(key)));
+            self.missed
+                .extend(owed.take(MAX_MISSED.saturating_sub(self.missed.len())));
         }
     }
 }
 
-fn compare(draft: &mut Draft<'_>, (client, owner): (&mut Client, &Location), key: Key<'_>) -> thrift::Result<()> {
-    let (entry, is_owed) = (draft.get(key), is_owed(draft, owner, key));
-    let flat = entry.clone().and_then(|it| it.value).map(|value| to_flat(value, MAX_VALUE));
-    // A value that fits into no message is sent as a deletion.
-    let ours = flat.and_then(Result::ok).map_or_else(Vec::new, |value| value.to_vec());
-    let theirs = if is_owed { Vec::new() } else { client.get(key.bytes.to_vec())? };
-    let mut version = entry.map(|it| it.version);
-    if is_owed || (theirs.is_empty() && !ours.is_empty()) {
-        client.put(key.bytes.to_vec(), ours)?;
-        // A legacy node processes calls in order, so the reply to a ping confirms the put.
-        client.ping()?;
-    } else if theirs != ours && Link::within(&theirs).is_none() {
-        let (version, value) = (*version.insert(draft.next_version()), Some(Value::of(key.bytes, &theirs)));
-        draft.put(key, Entry { version, value });
-    } else if stamp_of(draft, key.bytes).is_none_or(|it| !it.has_expired(draft.time + STAMP_LIFE.as_millis() as i64 / 2)) {
-        return Ok(());
+/// One connection to a legacy node.
+struct Visit<'a, 'd> {
+    draft: &'a mut Draft<'d>,
+    client: &'a mut Client,
+    owner: &'a Location,
+    deadline: Instant,
+}
+
+impl Visit<'_, '_> {
+    fn compare(&mut self, keys: &[KeyBytes]) -> thrift::Result<()> {
+        check_ring(&self.draft.local.node, self.owner, self.client)?;
+        let keys = keys.iter().map(|key| Key::new(key));
+        let (owed, current): (Vec<_>, Vec<_>) =
+            keys.partition(|key| is_owed(self.draft, self.owner, *key));
+        for some in owed.chunks(PUTS) {
+            if self.may_go_on() {
+                self.send(some)?;
+            }
+        }
+        for key in current {
+            if self.may_go_on() {
+                self.check(key)?;
+            }
+        }
+        Ok(())
     }
-    set_stamp(draft, key.bytes, version.map(|version| stamp(owner, version)));
-    Ok(())
+
+    /// A leader without a lease may have old values.
+    fn may_go_on(&self) -> bool {
+        Instant::now() < self.deadline && self.draft.local.has_lease(self.draft.epoch())
+    }
+
+    fn send(&mut self, keys: &[Key<'_>]) -> thrift::Result<()> {
+        for key in keys {
+            self.client.put(key.bytes.to_vec(), self.ours(*key))?;
+        }
+        // A legacy node processes calls in order, so the reply to a ping confirms the puts.
+        self.client.ping()?;
+        keys.iter().for_each(|key| self.confirm(*key));
+        Ok(())
+    }
+
+    fn check(&mut self, key: Key<'_>) -> thrift::Result<()> {
+        let (theirs, ours) = (self.client.get(key.bytes.to_vec())?, self.ours(key));
+        let renewal = self.draft.time + STAMP_LIFE.as_millis() as i64 / 2;
+        if theirs.is_empty() && !ours.is_empty() {
+            self.send(&[key])?;
+        } else if theirs != ours && Link::within(&theirs).is_none() {
+            let (version, value) = (
+                self.draft.next_version(),
+                Some(Value::of(key.bytes, &theirs)),
+            );
+            self.draft.put(key, Entry { version, value });
+            self.confirm(key);
+        } else if stamp_of(self.draft, key.bytes).is_some_and(|it| it.has_expired(renewal)) {
+            self.confirm(key);
+        }
+        Ok(())
+    }
+
+    /// Returns the value that the legacy node should have. It is empty if ours is missing, or fits into no message.
+    fn ours(&self, key: Key<'_>) -> Vec<u8> {
+        let value = self
+            .draft
+            .get(key)
+            .and_then(|entry| to_flat(entry.value?, MAX_VALUE).ok());
+        value.map_or_else(Vec::new, |value| value.to_vec())
+    }
+
+    fn confirm(&mut self, key: Key<'_>) {
+        let confirmed = self
+            .draft
+            .get(key)
+            .map(|entry| stamp(self.owner, entry.version));
+        set_stamp(self.draft, key.bytes, confirmed);
+    }
 }
 
 /// Returns true if the key has changed since `owner` confirmed it.
@@ -150,7 +216,8 @@ fn stamp(owner: &Location, version: i64) -> Vec<u8> {
 
 /// Returns the key of a key's stamp, unless it cannot have one. Our value always prevails then.
 fn stamp_key(draft: &Draft<'_>, key: &[u8]) -> Option<Vec<u8>> {
-    Some([STAMPS, key].concat()).filter(|it| it.len() <= MAX_KEY && draft.check_open(Key::new(it)).is_ok())
+    Some([STAMPS, key].concat())
+        .filter(|it| it.len() <= MAX_KEY && draft.check_open(Key::new(it)).is_ok())
 }
 
 pub(crate) fn stamp_of(draft: &Draft<'_>, key: &[u8]) -> Option<Entry> {
@@ -159,7 +226,10 @@ pub(crate) fn stamp_of(draft: &Draft<'_>, key: &[u8]) -> Option<Entry> {
 
 fn set_stamp(draft: &mut Draft<'_>, key: &[u8], stamp: Option<Vec<u8>>) {
     if let Some(key) = stamp_key(draft, key) {
-        let (version, expiry) = (draft.next_version(), draft.time + STAMP_LIFE.as_millis() as i64);
+        let (version, expiry) = (
+            draft.next_version(),
+            draft.time + STAMP_LIFE.as_millis() as i64,
+        );
         let value = stamp.map(|stamp| Value::of(&key, &stamp).until(Some(expiry)));
         draft.put(Key::new(&key), Entry { version, value });
     }

@@ -57,7 +57,12 @@ pub(super) struct Rooms {
 impl Rooms {
     pub fn new(followed: Vec<Ranges>) -> Rooms {
         let (reports, frames, refused) = Default::default();
-        Rooms { followed, reports, frames, refused }
+        Rooms {
+            followed,
+            reports,
+            frames,
+            refused,
+        }
     }
 
     pub fn set_reports(&mut self, reports: Vec<Room>) {
@@ -75,12 +80,17 @@ impl Rooms {
 
     /// Returns true if any write can be refused.
     pub fn are_limited(&self) -> bool {
-        self.reports.iter().any(|it| it.limit.is_some() || it.full_disk.is_some())
+        self.reports
+            .iter()
+            .any(|it| it.limit.is_some() || it.full_disk.is_some())
     }
 
     pub fn are_tight(&self) -> bool {
         let is_tight = |(seat, it): (Seat, &Room)| {
-            it.full_disk.is_some() || it.limit.is_some_and(|limit| limit as i64 - self.used(seat) < TIGHT)
+            it.full_disk.is_some()
+                || it
+                    .limit
+                    .is_some_and(|limit| limit as i64 - self.used(seat) < TIGHT)
         };
         self.reports.iter().enumerate().any(is_tight)
     }
@@ -94,23 +104,47 @@ impl Rooms {
         if !self.are_limited() {
             return Ok(());
         }
-        let changes_at = |seat: Seat| changes.iter().filter(move |it| self.followed[seat].contains(it.point));
+        let changes_at = |seat: Seat| {
+            changes
+                .iter()
+                .filter(move |it| self.followed[seat].contains(it.point))
+        };
         let growth_at = |seat| changes_at(seat).map(|it| it.bytes).sum::<i64>();
-        for (seat, room) in self.reports.iter().enumerate().filter(|_| allowance != Allowance::Unlimited) {
+        for (seat, room) in self
+            .reports
+            .iter()
+            .enumerate()
+            .filter(|_| allowance != Allowance::Unlimited)
+        {
             if let Some(reason) = &room.full_disk
                 && changes_at(seat).any(|it| it.is_addition)
                 && allowance == Allowance::Limit
             {
                 return Err(RefusalKind::OutOfSpace.because(reason.clone()));
             }
-            let (growth, used) = (growth_at(seat).max(0) as usize, self.used(seat).max(0) as usize);
+            let (growth, used) = (
+                growth_at(seat).max(0) as usize,
+                self.used(seat).max(0) as usize,
+            );
             // A huge value is not worth most of a cache.
-            let Some(limit) = room.limit.filter(|limit| !room.can_make_room || growth > limit / 2) else {
+            let Some(limit) = room
+                .limit
+                .filter(|limit| !room.can_make_room || growth > limit / 2)
+            else {
                 continue;
             };
-            let reserve = if allowance == Allowance::Reserve { limit / RESERVE_DIVISOR as usize } else { 0 };
-            let limits = StoreLimits { memory: limit + reserve, ..StoreLimits::default() };
-            limits.check_memory(growth, used).inspect_err(|_| self.refused.set(Some((seat, growth))))?;
+            let reserve = if allowance == Allowance::Reserve {
+                limit / RESERVE_DIVISOR as usize
+            } else {
+                0
+            };
+            let limits = StoreLimits {
+                memory: limit + reserve,
+                ..StoreLimits::default()
+            };
+            limits
+                .check_memory(growth, used)
+                .inspect_err(|_| self.refused.set(Some((seat, growth))))?;
         }
         self.take(growth_at);
         Ok(())

@@ -192,7 +192,8 @@ impl MemoryBudget {
     /// Records that a write has been refused which needed this many bytes.
     pub fn on_refused(&self, growth: usize) {
         // A write that is huge compared with the limit must not make a mostly empty node report that it is full.
-        self.refused.store(growth.min(self.present_limit() / 2), Relaxed);
+        self.refused
+            .store(growth.min(self.present_limit() / 2), Relaxed);
     }
 
     /// Admits a delivery that [`admit`](MemoryBudget::admit) has refused, and adds its growth to `usage`. Returns false

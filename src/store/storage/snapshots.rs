@@ -138,7 +138,10 @@ impl Snapshots {
             state.make_room();
         }
         if state.snapshots.len() < MAX_SNAPSHOTS {
-            state.snapshots.entry(id).or_insert_with(|| Snapshot::new(room));
+            state
+                .snapshots
+                .entry(id)
+                .or_insert_with(|| Snapshot::new(room));
             self.is_active.store(true, SeqCst);
         }
     }

@@ -48,7 +48,8 @@ impl Table {
     /// Drops the rows in these ranges. Returns true if there were any.
     pub(crate) fn remove_ranges(&self, ranges: &Ranges) -> bool {
         let stripes = (0..STRIPES).filter(|it| ranges.overlaps(&Ranges::of(points_of(*it))));
-        let removed = stripes.map(|stripe| self.remove_in(stripe, |row| ranges.contains(row.point)));
+        let removed =
+            stripes.map(|stripe| self.remove_in(stripe, |row| ranges.contains(row.point)));
         removed.sum::<usize>() > 0
     }
 

@@ -7,23 +7,23 @@ use log::debug;
 use thrift::{ApplicationError, ApplicationErrorKind};
 
 use crate::base::encoding::{decode, encode};
-use crate::protocol::placement::Key;
-use crate::sys::Instant;
-use crate::protocol::limits::MAX_VALUE;
-use crate::protocol::rights::TO_READ_ALL;
-use crate::rpc::call_memory::Tariff;
-use crate::store::node_stats::for_caller;
-use crate::store::thrift_port::rights::{check_prefix, check_range, check_read, check_write};
-use crate::store::thrift_port::tariffs;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
+use crate::protocol::limits::MAX_VALUE;
+use crate::protocol::placement::Key;
 use crate::protocol::request::{Executed, WriteReply};
+use crate::protocol::rights::TO_READ_ALL;
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::{from_update, invalid, refused, to_read_result};
+use crate::rpc::call_memory::Tariff;
 use crate::rpc::{caller, takeover};
 use crate::store::keys::{Attempt, Change, Comparison, Expected, Write, Written};
 use crate::store::log_store::LogStore;
+use crate::store::node_stats::for_caller;
+use crate::store::thrift_port::rights::{check_prefix, check_range, check_read, check_write};
+use crate::store::thrift_port::tariffs;
+use crate::sys::Instant;
 
 /// The pause before a `put` is tried again.
 const PUT_RETRY: Duration = Duration::from_millis(100);
@@ -54,11 +54,19 @@ pub(super) fn expiring<'a>(key: &'a [u8], change: Change<'a>, ttl: i64) -> Write
 }
 
 /// Returns a write with the condition, the time to live and the id of `terms`. It must not run after `latest`.
-pub(super) fn on_terms<'a>(key: &'a [u8], change: Change<'a>, terms: &wire::Write, latest: i64) -> Write<'a> {
+pub(super) fn on_terms<'a>(
+    key: &'a [u8],
+    change: Change<'a>,
+    terms: &wire::Write,
+    latest: i64,
+) -> Write<'a> {
     let deadline = terms.deadline.map_or(latest, |own| own.min(latest));
     Write {
         if_version: terms.if_version,
-        attempt: terms.id.as_ref().and_then(|id| attempt(id, terms.is_retry == Some(true), deadline)),
+        attempt: terms
+            .id
+            .as_ref()
+            .and_then(|id| attempt(id, terms.is_retry == Some(true), deadline)),
         ..expiring(key, change, terms.ttl.unwrap_or(0))
     }
 }
@@ -66,10 +74,19 @@ pub(super) fn on_terms<'a>(key: &'a [u8], change: Change<'a>, terms: &wire::Writ
 /// Returns None for an id whose numbers are both 0.
 fn attempt(id: &wire::WriteId, is_retry: bool, deadline: i64) -> Option<Attempt> {
     let (origin, number) = (id.origin.unwrap_or(0), id.number.unwrap_or(0));
-    ((origin, number) != (0, 0)).then_some(Attempt { origin, number, is_retry, deadline })
+    ((origin, number) != (0, 0)).then_some(Attempt {
+        origin,
+        number,
+        is_retry,
+        deadline,
+    })
 }
 
-fn decode_write(write: &wire::Write, update: Option<Update>, latest: i64) -> thrift::Result<Write<'_>> {
+fn decode_write(
+    write: &wire::Write,
+    update: Option<Update>,
+    latest: i64,
+) -> thrift::Result<Write<'_>> {
     let change = match (update, write.value.as_deref()) {
         (None, value) => value.map_or(Change::Delete, Change::Put),
         (Some(Update::Increment(amount)), _) => Change::Increment(amount),
@@ -95,16 +112,18 @@ fn decode_comparison(comparison: &wire::Comparison) -> thrift::Result<Comparison
 }
 
 fn result_of(written: Written) -> wire::WriteResult {
-    written.map_or_else(WriteReply::Refused, WriteReply::from).into()
+    written
+        .map_or_else(WriteReply::Refused, WriteReply::from)
+        .into()
 }
 
 /// Checks the right to a write whose result will speak for all its attempts. An earlier attempt may have been allowed,
 /// by another node or before the user lost the right.
 fn check_attempt(write: &Write<'_>) -> Result<(), StoreError> {
     check_write(write.key).map_err(|denial| match &write.attempt {
-        Some(attempt) if attempt.is_retry => {
-            RefusalKind::OutcomeUnknown.because(format!("{denial}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"))
-        }
+        Some(attempt) if attempt.is_retry => RefusalKind::OutcomeUnknown.because(format!(
+            "{denial}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"
+        )),
         _ => denial,
     })
 }
@@ -112,7 +131,8 @@ fn check_attempt(write: &Write<'_>) -> Result<(), StoreError> {
 impl LogStore {
     pub(super) fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
         check_read(key)?;
-        self.memory_for_replies().read_within(|| self.keys.fetch_one(key), tariffs::of_entry)
+        self.memory_for_replies()
+            .read_within(|| self.keys.fetch_one(key), tariffs::of_entry)
     }
 
     fn memory_for_replies(&self) -> Tariff<'_> {
@@ -129,7 +149,12 @@ impl LogStore {
         if writes.is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.keys.write(writes)?.into_iter().map(result_of).collect())
+        Ok(self
+            .keys
+            .write(writes)?
+            .into_iter()
+            .map(result_of)
+            .collect())
     }
 
     /// Makes a client's writes if it may make all of them.
@@ -139,19 +164,30 @@ impl LogStore {
     }
 
     /// Refuses each write by itself, because a client combines the writes of unrelated threads in one call.
-    pub(super) fn write_apart(&self, mut writes: Vec<Write<'_>>) -> Result<wire::PrimaryReply, StoreError> {
+    pub(super) fn write_apart(
+        &self,
+        mut writes: Vec<Write<'_>>,
+    ) -> Result<wire::PrimaryReply, StoreError> {
         let mut refusals = Vec::with_capacity(writes.len());
-        let check = |write: &Write<'_>| check_attempt(write).and_then(|()| self.keys.check_one(write));
+        let check =
+            |write: &Write<'_>| check_attempt(write).and_then(|()| self.keys.check_one(write));
         writes.retain(|write| refusals.push_mut(check(write).err()).is_none());
         let mut results = self.write_each(writes)?.into_iter();
-        let result = |refusal: Option<StoreError>| refusal.map(|it| result_of(Err(it))).or_else(|| results.next());
+        let result = |refusal: Option<StoreError>| {
+            refusal
+                .map(|it| result_of(Err(it)))
+                .or_else(|| results.next())
+        };
         let results: Vec<_> = refusals.into_iter().map_while(result).collect();
         Ok(wire::PrimaryReply::new(results, self.node.time()))
     }
 
     fn decode_writes<'a>(&self, writes: &'a [wire::Write]) -> thrift::Result<Vec<Write<'a>>> {
         let latest = self.keys.latest_deadline();
-        writes.iter().map(|it| decode_write(it, None, latest)).collect()
+        writes
+            .iter()
+            .map(|it| decode_write(it, None, latest))
+            .collect()
     }
 
     /// Decodes updates, and passes them to `write`.
@@ -162,7 +198,9 @@ impl LogStore {
     ) -> thrift::Result<T> {
         let updates: Result<Vec<_>, _> = updates.into_iter().map(from_update).collect();
         let (updates, latest) = (updates.map_err(invalid)?, self.keys.latest_deadline());
-        let writes = updates.iter().map(|(write, update)| decode_write(write, *update, latest));
+        let writes = updates
+            .iter()
+            .map(|(write, update)| decode_write(write, *update, latest));
         Ok(write(self, writes.collect::<Result<_, _>>()?)?)
     }
 }
@@ -177,14 +215,25 @@ impl StoreSyncHandler for LogStore {
 
     fn handle_put(&self, key: Vec<u8>, value: Vec<u8>) -> thrift::Result<()> {
         let write = Write::plain(&key, Change::Put(&value));
-        check_write(&key).and_then(|()| self.keys.check_one(&write)).map_err(String::from)?;
+        check_write(&key)
+            .and_then(|()| self.keys.check_one(&write))
+            .map_err(String::from)?;
         debug!("received {}", Key::new(&key));
         // The sender never learns of a refusal, and a legacy node has deleted its copy.
         let deadline = Instant::now() + tariffs::PUT_WAIT;
         loop {
-            let write = || self.write_one(Write::plain(&key, Change::Put(&value))).map(drop);
+            let write = || {
+                self.write_one(Write::plain(&key, Change::Put(&value)))
+                    .map(drop)
+            };
             match self.legacy.take_put(&key, &value).unwrap_or_else(write) {
-                Err(e) if e.kind() == RefusalKind::Unavailable && Instant::now() < deadline && !self.log.stopped.wait_for(PUT_RETRY) => (),
+                Err(e)
+                    if e.kind() == RefusalKind::Unavailable
+                        && Instant::now() < deadline
+                        && !self.log.stopped.wait_for(PUT_RETRY) =>
+                {
+                    ()
+                }
                 result => return Ok(result.map_err(String::from)?),
             }
         }
@@ -200,7 +249,10 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_unset(&self, key: Vec<u8>) -> thrift::Result<bool> {
-        Ok(self.write_one(Write::plain(&key, Change::Delete))?.outcome.existed)
+        Ok(self
+            .write_one(Write::plain(&key, Change::Delete))?
+            .outcome
+            .existed)
     }
 
     fn handle_write_if(
@@ -266,7 +318,9 @@ impl StoreSyncHandler for LogStore {
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
         keys.iter().try_for_each(|key| check_read(key))?;
         let size = |entries: &Vec<Option<Entry>>| entries.iter().map(tariffs::of_entry).sum();
-        let entries = self.memory_for_replies().read_within(|| self.keys.fetch(&keys), size)?;
+        let entries = self
+            .memory_for_replies()
+            .read_within(|| self.keys.fetch(&keys), size)?;
         Ok(entries.into_iter().map(to_read_result).collect())
     }
 
@@ -303,7 +357,9 @@ impl StoreSyncHandler for LogStore {
             return Err(refused("the caller has closed its connection"));
         }
         let keys = Vec::from_iter(comparisons.iter().map(|it| it.key));
-        let differing = self.keys.transact(comparisons, writes, attempt(&id, false, latest))?;
+        let differing = self
+            .keys
+            .transact(comparisons, writes, attempt(&id, false, latest))?;
         let key = differing.and_then(|position| Some(keys.get(position)?.to_vec()));
         Ok(wire::TransactionResult::new(differing.is_some(), key))
     }
@@ -322,7 +378,8 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_retire(&self) -> thrift::Result<()> {
-        let refusal = |why| RefusalKind::Unavailable.because(format!("this node cannot retire: {why}"));
+        let refusal =
+            |why| RefusalKind::Unavailable.because(format!("this node cannot retire: {why}"));
         Ok(self.consensus.retire().map_err(refusal)?)
     }
 
@@ -339,35 +396,76 @@ impl StoreSyncHandler for LogStore {
 
     fn handle_ask(&self, question: Vec<u8>) -> thrift::Result<Vec<u8>> {
         let question = decode(&question).map_err(|e| invalid(e.to_string()))?;
-        Ok(encode(&self.log.holders.answers.answer(question, || self.log.end())?))
+        Ok(encode(
+            &self
+                .log
+                .holders
+                .answers
+                .answer(question, || self.log.end())?,
+        ))
     }
 
-    fn handle_list_keys(&self, prefix: Vec<u8>, cursor: Vec<u8>, limit: i32) -> thrift::Result<wire::KeyPage> {
+    fn handle_list_keys(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        limit: i32,
+    ) -> thrift::Result<wire::KeyPage> {
         check_prefix(&prefix)?;
         let list = || self.lister.list_keys(&prefix, &cursor, limit);
-        Ok(self.memory_for_replies().read_within(list, |page| tariffs::of_page(&page.keys))?)
+        Ok(self
+            .memory_for_replies()
+            .read_within(list, |page| tariffs::of_page(&page.keys))?)
     }
 
-    fn handle_list_pairs(&self, range: wire::KeyRange, has_all_databases: bool) -> thrift::Result<wire::PairPage> {
+    fn handle_list_pairs(
+        &self,
+        range: wire::KeyRange,
+        has_all_databases: bool,
+    ) -> thrift::Result<wire::PairPage> {
         check_range(&range, has_all_databases)?;
-        let size = |page: &wire::KeyPage| tariffs::of_page(&page.keys) + tariffs::of_values(&page.keys);
-        Ok(self.lister.list_pairs(range, has_all_databases, |read| self.memory_for_replies().read_within(read, size))?)
+        let size =
+            |page: &wire::KeyPage| tariffs::of_page(&page.keys) + tariffs::of_values(&page.keys);
+        Ok(self.lister.list_pairs(range, has_all_databases, |read| {
+            self.memory_for_replies().read_within(read, size)
+        })?)
     }
 
-    fn handle_wait_for_change(&self, key: Vec<u8>, version: i64, timeout: i32) -> thrift::Result<wire::ReadResult> {
+    fn handle_wait_for_change(
+        &self,
+        key: Vec<u8>,
+        version: i64,
+        timeout: i32,
+    ) -> thrift::Result<wire::ReadResult> {
         check_read(&key)?;
         let wait = || self.watches.wait_for_change(&key, version, timeout);
-        Ok(to_read_result(self.memory_for_replies().read_within(wait, tariffs::of_entry)?))
+        Ok(to_read_result(
+            self.memory_for_replies()
+                .read_within(wait, tariffs::of_entry)?,
+        ))
     }
 
-    fn handle_wait_for_prefix(&self, prefix: Vec<u8>, cursor: Vec<u8>, timeout: i32) -> thrift::Result<wire::ChangedKeys> {
+    fn handle_wait_for_prefix(
+        &self,
+        prefix: Vec<u8>,
+        cursor: Vec<u8>,
+        timeout: i32,
+    ) -> thrift::Result<wire::ChangedKeys> {
         check_prefix(&prefix)?;
         Ok(self.watches.wait_for_prefix(&prefix, &cursor, timeout)?)
     }
 
-    fn handle_wait_for_lock(&self, key: Vec<u8>, waited: i64, timeout: i32, is_forwarded: bool) -> thrift::Result<bool> {
+    fn handle_wait_for_lock(
+        &self,
+        key: Vec<u8>,
+        waited: i64,
+        timeout: i32,
+        is_forwarded: bool,
+    ) -> thrift::Result<bool> {
         check_write(&key)?;
-        Ok(self.watches.wait_for_lock(&key, waited, timeout, is_forwarded)?)
+        Ok(self
+            .watches
+            .wait_for_lock(&key, waited, timeout, is_forwarded)?)
     }
 
     fn handle_scan(
@@ -380,10 +478,15 @@ impl StoreSyncHandler for LogStore {
         check_range(&range, true)?;
         let cursor = cursor.try_into().map_err(invalid)?;
         let scan = || match range.is_local {
-            Some(true) => Ok(self.keys.scan_local(&cursor, &range, with_values, MAX_VALUE)?),
-            _ => self.keys.scan(placement_id as u64, &cursor, &range, with_values),
+            Some(true) => Ok(self
+                .keys
+                .scan_local(&cursor, &range, with_values, MAX_VALUE)?),
+            _ => self
+                .keys
+                .scan(placement_id as u64, &cursor, &range, with_values),
         };
-        self.memory_for_replies().read_within(scan, |page| tariffs::of_values(&page.keys))
+        self.memory_for_replies()
+            .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
     fn handle_scan_sorted(
@@ -394,26 +497,52 @@ impl StoreSyncHandler for LogStore {
         with_values: bool,
     ) -> thrift::Result<wire::SortedKeys> {
         check_range(&range, false)?;
-        let scan = || self.keys.scan_sorted(placement_id as u64, &range, limit, with_values);
-        self.memory_for_replies().read_within(scan, |page| tariffs::of_values(&page.keys))
+        let scan = || {
+            self.keys
+                .scan_sorted(placement_id as u64, &range, limit, with_values)
+        };
+        self.memory_for_replies()
+            .read_within(scan, |page| tariffs::of_values(&page.keys))
     }
 
-    fn handle_take_snapshot(&self, placement_id: i64, id: i64, step: wire::SnapshotStep) -> thrift::Result<()> {
+    fn handle_take_snapshot(
+        &self,
+        placement_id: i64,
+        id: i64,
+        step: wire::SnapshotStep,
+    ) -> thrift::Result<()> {
         caller::check("a snapshot", TO_READ_ALL)?;
         self.keys.take_snapshot(placement_id as u64, id, step)
     }
 
     fn handle_fetch_link(&self, key: Vec<u8>) -> thrift::Result<wire::ReadResult> {
         check_read(&key)?;
-        let size = |entry: &Option<Entry>| tariffs::of_entry(entry).min(2 * entry.as_ref().map_or(0, Entry::value_len));
-        Ok(to_read_result(self.memory_for_replies().read_within(|| self.keys.fetch_link(&key), size)?))
+        let size = |entry: &Option<Entry>| {
+            tariffs::of_entry(entry).min(2 * entry.as_ref().map_or(0, Entry::value_len))
+        };
+        Ok(to_read_result(
+            self.memory_for_replies()
+                .read_within(|| self.keys.fetch_link(&key), size)?,
+        ))
     }
 
-    fn handle_read_piece(&self, key: Vec<u8>, id: Vec<u8>, first: i32, _max_bytes: i32) -> thrift::Result<Vec<u8>> {
+    fn handle_read_piece(
+        &self,
+        key: Vec<u8>,
+        id: Vec<u8>,
+        first: i32,
+        _max_bytes: i32,
+    ) -> thrift::Result<Vec<u8>> {
         Ok(self.read_piece(&key, &id, first)?)
     }
 
-    fn handle_write_piece(&self, key: Vec<u8>, link: Vec<u8>, first: i32, records: Vec<u8>) -> thrift::Result<()> {
+    fn handle_write_piece(
+        &self,
+        key: Vec<u8>,
+        link: Vec<u8>,
+        first: i32,
+        records: Vec<u8>,
+    ) -> thrift::Result<()> {
         Ok(self.write_piece(&key, &link, first, &records)?)
     }
 

@@ -55,7 +55,10 @@ impl Source for VisibleStore {
         if let Some(limit) = store.work_memory.limit() {
             metrics.add("store_work_memory_limit_bytes", limit);
         }
-        metrics.add("store_replicas", local.epoch().map_or(0, |it| it.layout.replicas));
+        metrics.add(
+            "store_replicas",
+            local.epoch().map_or(0, |it| it.layout.replicas),
+        );
         metrics.add("store_settled", u8::from(store.members.is_settled()));
         metrics.add("store_received_keys", store.received.load(Relaxed));
         metrics.add("store_watch_calls", store.watches.admission.waiting_calls());

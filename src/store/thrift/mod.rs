@@ -24,36 +24,36 @@ use self::codec::{
 };
 use self::methods::{expiring, on_terms};
 use self::metrics::VisibleStore;
+use super::cluster::survey::{check_protocols, survey};
+use super::consensus::Host;
+use super::keys::{Change, Write};
+use super::local::Disk;
+use super::log_store::LogStore;
 use super::thrift_port::rights;
 use super::thrift_port::tariffs;
 use crate::auth::{Action, Right};
-use crate::protocol::rights::to_key;
-use crate::rpc::caller;
 use crate::base::budget::Use;
-use crate::rpc::call_memory::{ELEMENT, Tariff, for_handler};
-use crate::rpc::message::grown_size;
-use crate::service::http::Source;
-use log::info;
-use super::keys::{Change, Write};
-use crate::membership::Event;
-use super::consensus::Host;
-use super::cluster::survey::{check_protocols, survey};
-use super::local::Disk;
-use super::log_store::LogStore;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::diststore::{StoreSyncClient, TStoreSyncClient};
-use crate::node::{Node, Vitals};
+use crate::membership::Event;
 use crate::node::endpoint::Endpoint;
+use crate::node::{Node, Vitals};
 use crate::protocol::SERVICE;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::request::Executed;
+use crate::protocol::rights::to_key;
 use crate::protocol::wire::primary_call;
 use crate::rpc::binary::{Reader, is_incomplete, put_reply};
+use crate::rpc::call_memory::{ELEMENT, Tariff, for_handler};
+use crate::rpc::caller;
 use crate::rpc::dispatch::FastPath;
+use crate::rpc::message::grown_size;
 use crate::rpc::responder::Responder;
 use crate::service::handler::{BaseHandler, LocatorHandler, service_chain};
+use crate::service::http::Source;
+use log::info;
 
 impl BaseHandler for LogStore {
     fn endpoint(&self) -> &Endpoint {
@@ -83,7 +83,11 @@ impl BaseHandler for LogStore {
     fn debug(&self) {
         self.node.debug();
         let table = &self.local().table;
-        info!("{} in {} bytes", counted(table.keys(), "key"), table.bytes());
+        info!(
+            "{} in {} bytes",
+            counted(table.keys(), "key"),
+            table.bytes()
+        );
     }
 
     fn fast_path(&self) -> Option<Arc<dyn FastPath>> {
@@ -98,18 +102,30 @@ impl LocatorHandler for LogStore {
 
     fn may_join(&self, peer: &Location) -> Result<(), Error> {
         // A failure is ignored here, because joining detects an unreachable peer later.
-        let Ok(stats) = self.node.dialer().call(StoreSyncClient::new, peer, |peer| peer.stats(false)) else {
+        let Ok(stats) = self
+            .node
+            .dialer()
+            .call(StoreSyncClient::new, peer, |peer| peer.stats(false))
+        else {
             return Ok(());
         };
-        check_protocols(&self.node, &survey(&self.node, SERVICE, &[peer.clone()].into()))?;
-        let (ours, theirs) = (self.log.claim().offer.replicas, stats.replicas.filter(|it| *it > 0).map(|it| it as usize));
+        check_protocols(
+            &self.node,
+            &survey(&self.node, SERVICE, &[peer.clone()].into()),
+        )?;
+        let (ours, theirs) = (
+            self.log.claim().offer.replicas,
+            stats.replicas.filter(|it| *it > 0).map(|it| it as usize),
+        );
         // A node without a directory would take over the vote of an absent member, and lose it at its next restart.
         if stats.cluster_size > Some(1) && self.log.disk.is_none() {
             Err(Error::Usage(format!(
                 "cannot join {peer}: its cluster keeps its keys on disk, so every member needs a data directory. \
                  Start this node with --data DIR"
             )))
-        } else if let Some((ours, theirs)) = ours.zip(theirs).filter(|(ours, theirs)| ours != theirs) {
+        } else if let Some((ours, theirs)) =
+            ours.zip(theirs).filter(|(ours, theirs)| ours != theirs)
+        {
             Err(Error::Usage(format!(
                 "cannot join {peer}: its cluster keeps {} of each key, but this node requires {ours}. Start this node \
                  with --replicas {theirs}",
@@ -136,14 +152,20 @@ impl LocatorHandler for LogStore {
     fn vitals(&self) -> Vitals {
         let space = self.log.disk.as_ref().map(|disk| disk.space(self.local()));
         Vitals {
-            sync_time: self.log.disk.as_ref().map_or(Duration::ZERO, Disk::measure_sync_time),
+            sync_time: self
+                .log
+                .disk
+                .as_ref()
+                .map_or(Duration::ZERO, Disk::measure_sync_time),
             is_transferring: self.received.load(Relaxed) > 0,
             has_spare_room: space.is_none_or(|(free, reserve)| free / 2 >= reserve),
         }
     }
 
     fn can_spare_member(&self, member: &Location) -> bool {
-        let (Some(status), Some(epoch)) = (self.members.agreement.lease_status(), self.local().epoch()) else {
+        let (Some(status), Some(epoch)) =
+            (self.members.agreement.lease_status(), self.local().epoch())
+        else {
             return false;
         };
         let ring = self.node.ring();
@@ -243,14 +265,24 @@ impl LogStore {
         let mut reader = Reader::new(call);
         let batch = primary_call::read_call(&mut reader)?;
         let length = call.len() - reader.rest.len();
-        let longest = batch.writes.iter().filter_map(|(_, value, _)| value.map(<[u8]>::len)).max();
+        let longest = batch
+            .writes
+            .iter()
+            .filter_map(|(_, value, _)| value.map(<[u8]>::len))
+            .max();
         let memory = for_handler(length + batch.writes.len() * ELEMENT, longest.unwrap_or(0));
-        if !tariffs::of_primary(&self.work_memory).try_cover(memory + grown_size(length), Use::Step) {
+        if !tariffs::of_primary(&self.work_memory).try_cover(memory + grown_size(length), Use::Step)
+        {
             return None;
         }
         let latest = self.keys.latest_deadline();
         let writes = batch.writes.iter().map(|(key, value, terms)| {
-            on_terms(key, value.map_or(Change::Delete, Change::Put), terms, latest)
+            on_terms(
+                key,
+                value.map_or(Change::Delete, Change::Put),
+                terms,
+                latest,
+            )
         });
         match self.write_apart(writes.collect()) {
             Ok(results) => put_reply(primary_call::METHOD, batch.sequence, &results, reply),

@@ -18,7 +18,9 @@ use crate::store::node_stats::{of_node, size_warnings};
 use crate::store::traffic::Traffic;
 use std::sync::Arc;
 
-fn locations<'a>(all: impl IntoIterator<Item = &'a Location>) -> Option<Vec<crate::locator::Location>> {
+fn locations<'a>(
+    all: impl IntoIterator<Item = &'a Location>,
+) -> Option<Vec<crate::locator::Location>> {
     Some(all.into_iter().map(Into::into).collect())
 }
 
@@ -26,16 +28,26 @@ impl LogStore {
     pub(super) fn topology(&self) -> Result<wire::Topology, StoreError> {
         self.local().check_serving()?;
         let Some(epoch) = self.local().epoch().filter(|it| it.seat.is_some()) else {
-            return Err(RefusalKind::Unavailable.because("this node has not joined its cluster yet"));
+            return Err(
+                RefusalKind::Unavailable.because("this node has not joined its cluster yet")
+            );
         };
         let (members, network) = (members(&epoch.placement), self.node.network());
         let has_legacy = self.node.has_legacy();
-        Ok(wire::Topology::new(members, has_legacy, Vec::new(), network, if has_legacy { 0 } else { FEATURE_LEVEL }))
+        Ok(wire::Topology::new(
+            members,
+            has_legacy,
+            Vec::new(),
+            network,
+            if has_legacy { 0 } else { FEATURE_LEVEL },
+        ))
     }
 
     pub(super) fn held_copy(&self, key: &[u8]) -> wire::HeldCopy {
         let local = self.local();
-        let is_finished = local.wait_until_applied(local.read().arrived, call_deadline()).is_ok();
+        let is_finished = local
+            .wait_until_applied(local.read().arrived, call_deadline())
+            .is_ok();
         let entry = local.table.read(Key::new(key));
         let value = entry.as_ref().and_then(|entry| entry.value.as_ref());
         let collection = value.and_then(|value| Collection::stored(value, value.attachment()));
@@ -52,7 +64,12 @@ impl LogStore {
     /// Counts the keys whose first replica is this node.
     pub(super) fn primary_keys(&self) -> i64 {
         let count = |epoch: Arc<Epoch>| self.local().table.census(&epoch.placement, &epoch.me);
-        self.local().epoch().into_iter().flat_map(count).map(|it| it.keys).sum()
+        self.local()
+            .epoch()
+            .into_iter()
+            .flat_map(count)
+            .map(|it| it.keys)
+            .sum()
     }
 
     pub(super) fn full_disk(&self) -> Option<String> {
@@ -60,7 +77,10 @@ impl LogStore {
     }
 
     pub(super) fn full_memory(&self) -> Option<String> {
-        self.local().memory.full(self.local().table.usage()).map(String::from)
+        self.local()
+            .memory
+            .full(self.local().table.usage())
+            .map(String::from)
     }
 
     pub(super) fn stats(&self, count_primary: bool) -> wire::NodeStats {
@@ -68,7 +88,10 @@ impl LogStore {
         let (epoch, status) = (local.epoch(), self.members.agreement.lease_status());
         let configuration = status.as_ref().map(|it| &it.configuration);
         let (faults, ages) = (node.members_out_of_service(), node.out_of_reach());
-        let absent = configuration.iter().flat_map(|it| &it.absent).map(|it| it.node.location.clone());
+        let absent = configuration
+            .iter()
+            .flat_map(|it| &it.absent)
+            .map(|it| it.node.location.clone());
         let mut silent = BTreeSet::from_iter(node.silent_members().into_iter().chain(absent));
         let (mut missing, is_stopped) = (&[][..], matches!(wait, Some(Wait::Majority(_))));
         match &wait {
@@ -84,12 +107,20 @@ impl LogStore {
             primary_keys: count_primary.then(|| self.primary_keys()),
             bytes: Some(local.table.bytes() as i64),
             replicas: epoch.as_ref().map(|it| it.layout.replicas as i32),
-            phase: Some(if self.members.is_settled() { wire::Phase::SETTLED } else { wire::Phase::INSTALLED }),
+            phase: Some(if self.members.is_settled() {
+                wire::Phase::SETTLED
+            } else {
+                wire::Phase::INSTALLED
+            }),
             serving: Some(is_member && (is_stopped || wait.is_none())),
             keys_received: Some(self.received.load(Relaxed) as i64),
             placement_id: Some(epoch.as_ref().map_or(0, |it| it.placement.id() as i64)),
             silent: locations(&silent),
-            silent_for: Some(ages.map(|(_, age)| age.as_millis() as i64).max().unwrap_or(0)),
+            silent_for: Some(
+                ages.map(|(_, age)| age.as_millis() as i64)
+                    .max()
+                    .unwrap_or(0),
+            ),
             is_stopped: Some(is_stopped),
             missing: locations(missing),
             lacks_keys: Some(epoch.as_ref().is_some_and(|it| !it.closed.is_empty())),
@@ -98,18 +129,26 @@ impl LogStore {
             has_reserve: Some(local.memory.has_reserve_for(1, local.table.usage())),
             is_making_room: Some(local.room(None).is_being_made()),
             evicted_keys: self.evicted().map(|count| count as i64),
-            history: (count_primary && Traffic::is_sampled(node.endpoint())).then(|| self.traffic.history(&local.memory)),
+            history: (count_primary && Traffic::is_sampled(node.endpoint()))
+                .then(|| self.traffic.history(&local.memory)),
             node_id: self.claim.as_ref().map(|it| it.id()),
             node_age: self.claim.as_ref().map(|it| it.age()),
             is_second_store: Some(wait == Some(Wait::SecondStore)),
             store_id: self.store_id(),
             era: configuration.map(|it| it.id.era as i64),
             size_warnings: epoch.as_ref().map(|epoch| {
-                size_warnings(&local.table, self.max_collection, |key| epoch.placement.is_primary(&epoch.me, key))
+                size_warnings(&local.table, self.max_collection, |key| {
+                    epoch.placement.is_primary(&epoch.me, key)
+                })
             }),
             stalled_by: locations(&self.log.laggards()),
-            waiting: wait.as_ref().filter(|it| **it != Wait::OutOfService).map(Wait::to_string),
-            cluster_size: Some(configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32),
+            waiting: wait
+                .as_ref()
+                .filter(|it| **it != Wait::OutOfService)
+                .map(Wait::to_string),
+            cluster_size: Some(
+                configuration.map_or(self.members.cluster_size, |it| it.cluster_size) as i32,
+            ),
             ..of_node(node, status.as_deref(), count_primary)
         }
     }

@@ -2,8 +2,8 @@
 
 use crate::auth::{Action, Right};
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::protocol::request::WriteRequest;
 use crate::diststore::KeyRange;
+use crate::protocol::request::WriteRequest;
 use crate::protocol::rights::{TO_READ_ALL, to_key, to_list};
 use crate::protocol::transactions::is_record;
 use crate::rpc::caller;

@@ -371,7 +371,9 @@ fn written_as_primary(reply: PrimaryReply) -> thrift::Result<bool> {
 /// Returns true if the handler has been reached, on a node that lacks the method's engine.
 fn is_not_on_log<T>(result: thrift::Result<T>) -> thrift::Result<bool> {
     match result {
-        Err(thrift::Error::Application(e)) if e.message.contains("does not run the log") => Ok(true),
+        Err(thrift::Error::Application(e)) if e.message.contains("does not run the log") => {
+            Ok(true)
+        }
         other => other.map(|_| false),
     }
 }

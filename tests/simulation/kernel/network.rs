@@ -225,11 +225,7 @@ impl Network {
         let micros = 50 + random.below(if is_late { 40_000 } else { 500 });
         let more = match self.link(from, to) {
             Some(Link::Delays(time)) => time,
-            Some(Link::DelaysCalls(method, time))
-                if is_call_of(method, bytes) =>
-            {
-                time
-            }
+            Some(Link::DelaysCalls(method, time)) if is_call_of(method, bytes) => time,
             _ => Duration::ZERO,
         };
         Duration::from_micros(micros as u64) + more

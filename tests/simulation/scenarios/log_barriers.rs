@@ -119,7 +119,10 @@ fn a_moving_log_stays_serializable_through_crashes_pauses_partitions_joins_and_l
         assert!(ledger.done() > 10, "only {} have succeeded", ledger.done());
         let cluster = cluster.into_inner().unwrap();
         cluster.settle();
-        cluster.running().into_iter().for_each(|host| ledger.finish(&client(host)));
+        cluster
+            .running()
+            .into_iter()
+            .for_each(|host| ledger.finish(&client(host)));
     });
 }
 
@@ -137,12 +140,16 @@ fn a_moving_log_copies_values_that_change_and_vanish_meanwhile() {
         cluster.spoil(&[2], &[1], Link::DelaysCalls("ask", ms(3)));
         run(1, &fill);
         cluster.start(2);
-        let is_settled = || stats(2).is_some_and(|it| it.phase == Some(thrifty_p2p::diststore::Phase::SETTLED));
+        let is_settled =
+            || stats(2).is_some_and(|it| it.phase == Some(thrifty_p2p::diststore::Phase::SETTLED));
         let mut is_filled = true;
         while !is_settled() {
             run(1, if is_filled { &delete } else { &fill });
             is_filled = !is_filled;
-            assert_eq!(run(2, &each("EXISTS @")), vec![format!(":{}", u8::from(is_filled)); keys.len()]);
+            assert_eq!(
+                run(2, &each("EXISTS @")),
+                vec![format!(":{}", u8::from(is_filled)); keys.len()]
+            );
         }
         assert_eq!(stats(2).unwrap().keys, stats(1).unwrap().keys);
     });
@@ -204,14 +211,26 @@ fn any_two_disks_of_the_log_serve_every_acknowledged_write() {
         let [first, second, third] = [[1, 2, 3], [2, 3, 1], [3, 1, 2]][seed as usize % 3];
         assert_eq!(call(first, "MSET gone 1 k old"), "+OK");
         cluster.cut_power(first);
-        assert_eq!(Resp::new(&connect(second)).pipeline(&["DEL gone", "SET k new"]), [":1", "+OK"]);
-        [second, third].into_iter().for_each(|host| cluster.cut_power(host));
+        assert_eq!(
+            Resp::new(&connect(second)).pipeline(&["DEL gone", "SET k new"]),
+            [":1", "+OK"]
+        );
+        [second, third]
+            .into_iter()
+            .for_each(|host| cluster.cut_power(host));
         // Only one of the two has the last writes, and it may be lost as soon as the store serves.
         let (intact, other) = [(second, third), (third, second)][seed as usize / 3 % 2];
-        [first, intact].into_iter().for_each(|host| cluster.start(host));
-        assert!(eventually(ms(20_000), || stats(first).is_some() && call(first, "SETNX more 1").starts_with(':')));
-        [first, intact].into_iter().for_each(|host| cluster.cut_power(host));
-        [other, first].into_iter().for_each(|host| cluster.start(host));
+        [first, intact]
+            .into_iter()
+            .for_each(|host| cluster.start(host));
+        assert!(eventually(ms(20_000), || stats(first).is_some()
+            && call(first, "SETNX more 1").starts_with(':')));
+        [first, intact]
+            .into_iter()
+            .for_each(|host| cluster.cut_power(host));
+        [other, first]
+            .into_iter()
+            .for_each(|host| cluster.start(host));
         cluster.settle();
         assert_eq!(call(other, "MGET gone k more"), "[$-1, \"new, \"1]");
     });
@@ -222,13 +241,22 @@ fn a_range_of_the_log_without_a_holder_is_closed_until_it_returns_or_is_given_up
     simulate_seeds(2, |seed| {
         let mut cluster = members(3, "--data --replicas 1");
         let keys = Vec::from_iter((0..30).map(|number| format!("key{number}")));
-        let replies = |command: &str| Vec::from_iter(keys.iter().map(|key| call(2, &command.replace('@', key))));
+        let replies = |command: &str| {
+            Vec::from_iter(keys.iter().map(|key| call(2, &command.replace('@', key))))
+        };
         assert_eq!(replies("INCR @"), [":1"; 30]);
         cluster.cut_power(3);
         let meanwhile = replies("INCR @");
         let is_closed = |reply: &String| reply.starts_with("-UNAVAILABLE");
-        assert!(meanwhile.iter().any(is_closed) && meanwhile.contains(&":2".into()), "{meanwhile:?}");
-        assert!(["FLUSHALL", "DBSIZE"].iter().all(|command| is_closed(&call(2, command))));
+        assert!(
+            meanwhile.iter().any(is_closed) && meanwhile.contains(&":2".into()),
+            "{meanwhile:?}"
+        );
+        assert!(
+            ["FLUSHALL", "DBSIZE"]
+                .iter()
+                .all(|command| is_closed(&call(2, command)))
+        );
         let expected = if seed % 2 == 0 {
             cluster.start(3);
             "\"1"
@@ -237,7 +265,9 @@ fn a_range_of_the_log_without_a_holder_is_closed_until_it_returns_or_is_given_up
             "$-1"
         };
         cluster.settle();
-        let expected = meanwhile.iter().map(|it| if is_closed(it) { expected } else { "\"2" });
+        let expected = meanwhile
+            .iter()
+            .map(|it| if is_closed(it) { expected } else { "\"2" });
         assert_eq!(replies("GET @"), Vec::from_iter(expected));
     });
 }
@@ -261,11 +291,21 @@ fn the_next_leader_of_the_log_has_the_waiters_subscribers_and_scripts() {
         cluster.cut_power(4);
         assert_eq!(call(2, "RPUSH q a"), ":1");
         cluster.leave(1);
-        let replies = Resp::new(&connect(2)).pipeline(&["RPUSH q b", "PUBLISH news text", &format!("EVALSHA {} 0", &sha[1..])]);
+        let replies = Resp::new(&connect(2)).pipeline(&[
+            "RPUSH q b",
+            "PUBLISH news text",
+            &format!("EVALSHA {} 0", &sha[1..]),
+        ]);
         assert_eq!(replies, [":1", ":1", ":7"]);
-        assert_eq!([1, 2].map(|nth| Resp::new(&waiters[nth]).receive().unwrap()), ["[\"q, \"a]", "[\"q, \"b]"]);
+        assert_eq!(
+            [1, 2].map(|nth| Resp::new(&waiters[nth]).receive().unwrap()),
+            ["[\"q, \"a]", "[\"q, \"b]"]
+        );
         assert_eq!(subscriber.receive().unwrap(), "[\"message, \"news, \"text]");
-        assert_eq!(Resp::new(&watcher).pipeline(&["MULTI", "SET k v", "EXEC"])[2], "*-1");
+        assert_eq!(
+            Resp::new(&watcher).pipeline(&["MULTI", "SET k v", "EXEC"])[2],
+            "*-1"
+        );
     });
 }
 
@@ -281,8 +321,15 @@ fn an_increment_that_is_retried_on_the_log_counts_once_although_all_nodes_have_r
                 is_retry: Some(attempts.fetch_add(1, Relaxed) > 0),
                 ..Default::default()
             };
-            let update = Update { request: Some(write), kind: Some(UpdateKind::INCREMENT), amount: Some(5), ..Default::default() };
-            cluster::call(host, |node| node.update_many(vec![update])).unwrap().remove(0)
+            let update = Update {
+                request: Some(write),
+                kind: Some(UpdateKind::INCREMENT),
+                amount: Some(5),
+                ..Default::default()
+            };
+            cluster::call(host, |node| node.update_many(vec![update]))
+                .unwrap()
+                .remove(0)
         };
         let first = increment(2);
         assert_eq!((first.number, call(3, "INCR n")), (Some(5), ":6".into()));

@@ -72,7 +72,10 @@ impl Session {
 
     /// Fails if the leader would not be told about a subscription.
     pub(super) fn check_leader(&self) -> Result<(), Reply> {
-        Ok(self.forwarder.as_ref().map_or(Ok(()), |it| it.log.local.check_serving())?)
+        Ok(self
+            .forwarder
+            .as_ref()
+            .map_or(Ok(()), |it| it.log.local.check_serving())?)
     }
 
     /// Tells the leader about a change of subscriptions, if there is a log. The confirmations stay in the output until

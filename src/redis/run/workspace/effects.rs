@@ -41,7 +41,10 @@ impl Effects {
             let (bytes, point, mut state) = (&slot.key[..], slot.point, slot.state);
             if slot.is_dirty && (slot.may_be_stored || state.exists()) {
                 let value = state.take_value(bytes, is_better_large, usize::MAX);
-                let expiry = state.expiry.date(state.now).map(|date| date.saturating_sub(self.skew));
+                let expiry = state
+                    .expiry
+                    .date(state.now)
+                    .map(|date| date.saturating_sub(self.skew));
                 let value = value.map(|value: Value| value.until(expiry));
                 draft.put(Key { point, bytes }, Entry { version, value });
             }

@@ -21,17 +21,24 @@ impl Counted {
         if !state.exists() {
             return Counted::default();
         }
-        let stream = (state.kind() == Some(Kind::Stream)).then(|| state.collection(Kind::Stream).ok());
+        let stream =
+            (state.kind() == Some(Kind::Stream)).then(|| state.collection(Kind::Stream).ok());
         Counted {
             bytes: (OVERHEAD + key.len() + state.len()) as i64,
-            entries_added: stream.flatten().map(|it| Stream(&it).header().entries_added),
+            entries_added: stream
+                .flatten()
+                .map(|it| Stream(&it).header().entries_added),
         }
     }
 }
 
 impl Workspace<'_> {
     /// Calls `run`, and undoes it if its changes do not fit. `is_small` says that it changes at most one key.
-    pub fn within_room<T>(&mut self, is_small: bool, run: impl FnOnce(&mut Self) -> T) -> Result<T, Reply> {
+    pub fn within_room<T>(
+        &mut self,
+        is_small: bool,
+        run: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, Reply> {
         // A savepoint may cost a copy of the key.
         if !self.is_limited || (is_small && !self.draft().is_tight()) {
             return Ok(run(self));
@@ -44,10 +51,18 @@ impl Workspace<'_> {
 
     /// Counts what the present request has changed so far.
     pub(super) fn admit(&mut self, may_refuse: bool) -> Result<(), Reply> {
-        let slots = self.written.iter().map(|position| (*position, &self.slots[*position]));
+        let slots = self
+            .written
+            .iter()
+            .map(|position| (*position, &self.slots[*position]));
         let changed = slots.filter(|(_, slot)| slot.state.is_changed);
-        let changed = Vec::from_iter(changed.map(|(at, slot)| (at, Counted::of(&slot.key, &slot.state))));
-        let pairs = || changed.iter().map(|(position, now)| (&self.slots[*position], now));
+        let changed =
+            Vec::from_iter(changed.map(|(at, slot)| (at, Counted::of(&slot.key, &slot.state))));
+        let pairs = || {
+            changed
+                .iter()
+                .map(|(position, now)| (&self.slots[*position], now))
+        };
         let is_delivery = |(slot, now): (&Slot, &Counted)| {
             now.entries_added.is_some() && now.entries_added == slot.counted.entries_added
         };
@@ -66,7 +81,8 @@ impl Workspace<'_> {
             bytes: now.bytes - slot.counted.bytes,
             is_addition: is_addition(&(slot, now)),
         };
-        self.draft().admit(&Vec::from_iter(pairs().map(growth)), allowance)?;
+        self.draft()
+            .admit(&Vec::from_iter(pairs().map(growth)), allowance)?;
         for (position, now) in changed {
             self.slots[position].counted = now;
         }

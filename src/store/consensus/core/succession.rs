@@ -69,7 +69,8 @@ impl Core {
 
     /// Returns true if the epoch must end although the members stay the same.
     fn needs_barrier(&self, layout: &Layout, stages: &[Option<&Stage>]) -> bool {
-        let is_gone = |it: &VotingMember| self.exit_statuses.get(&it.node) >= Some(&ExitStatus::Lost);
+        let is_gone =
+            |it: &VotingMember| self.exit_statuses.get(&it.node) >= Some(&ExitStatus::Lost);
         let has_moved = stages.iter().all(|it| *it == Some(&Stage::Complete));
         // A seal is never undone, so even a false alarm needs a next epoch.
         self.paxos.promised.round > 0

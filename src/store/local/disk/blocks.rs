@@ -80,7 +80,10 @@ impl BlockWriter {
         self.buffer.resize(HEADER, 0);
         append(value, &mut self.buffer);
         let (length, (start, body)) = (self.buffer.len(), self.buffer.split_at_mut(HEADER));
-        start.copy_from_slice(&header([body.len() as u64, xxh3_64(body), self.synced], self.end));
+        start.copy_from_slice(&header(
+            [body.len() as u64, xxh3_64(body), self.synced],
+            self.end,
+        ));
         // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost.
         if self.end + length as u64 > self.size && length < self.room / 16 {
             // A node that restarts again and again leaves short journals.
@@ -136,7 +139,9 @@ pub(super) fn read<T: DeserializeOwned>(
     input.read_to_end(&mut bytes)?;
     let path = path.display();
     let mut later = bytes.array_windows().zip(offset + 1..);
-    if later.any(|(bytes, start)| parse_header(bytes, start).is_some_and(|[.., synced]| synced > offset)) {
+    if later.any(|(bytes, start)| {
+        parse_header(bytes, start).is_some_and(|[.., synced]| synced > offset)
+    }) {
         return Err(io::Error::other(format!(
             "{path} is damaged at byte {offset}"
         )));

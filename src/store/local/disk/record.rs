@@ -39,7 +39,10 @@ pub(crate) struct Start {
 pub(crate) enum Record {
     Start(Box<Start>),
     /// `committed` is the last frame that the member knew to be committed when this one came.
-    Frame { frame: Arc<Frame>, committed: Index },
+    Frame {
+        frame: Arc<Frame>,
+        committed: Index,
+    },
     /// The frames up to this one have committed.
     Commit(Index),
     /// The frames of this journal are acknowledged before they are synced.

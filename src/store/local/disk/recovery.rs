@@ -13,7 +13,16 @@ use crate::sys::sync_data;
 const JOURNAL: &str = "journal-";
 
 /// The files of a directory besides its journals. The consensus writes the first two.
-const OTHER_FILES: [&str; 8] = ["promises", "promises.new", "node", "node.new", LOCK, snapshot::NAME, snapshot::UNFINISHED, "lost+found"];
+const OTHER_FILES: [&str; 8] = [
+    "promises",
+    "promises.new",
+    "node",
+    "node.new",
+    LOCK,
+    snapshot::NAME,
+    snapshot::UNFINISHED,
+    "lost+found",
+];
 
 pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{JOURNAL}{number}"))

@@ -43,7 +43,10 @@ enum Part {
     Large(LargeRow),
     Piece(ByteBuf),
     /// The snapshot has no effect of a frame after `until`.
-    End { header: Header, until: Index },
+    End {
+        header: Header,
+        until: Index,
+    },
 }
 
 #[derive(Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use crate::protocol::collections::{Collection, Contents, Kind, to_flat};
 use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::versions::Value;
-use crate::store::local::{Databases, Frame, Index};
 use crate::store::durable::engine::SyncMode;
+use crate::store::local::{Databases, Frame, Index};
 use crate::store::table::Table;
 
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
@@ -68,11 +68,21 @@ fn write_journal(path: &Path, number: u64, records: impl Iterator<Item = Record>
 }
 
 fn standing() -> Standing {
-    Standing { held: Ranges::all(), is_sure: true, ..Standing::default() }
+    Standing {
+        held: Ranges::all(),
+        is_sure: true,
+        ..Standing::default()
+    }
 }
 
 fn start(cut: Index) -> Record {
-    Record::Start(Box::new(Start { standing: standing(), keep: cut, cut, version: cut as i64, emptied: Ranges::NONE }))
+    Record::Start(Box::new(Start {
+        standing: standing(),
+        keep: cut,
+        cut,
+        version: cut as i64,
+        emptied: Ranges::NONE,
+    }))
 }
 
 fn stored(frames: &[Arc<Frame>]) -> impl Iterator<Item = Record> {
@@ -89,12 +99,19 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
         let ((frames, expected), shown) = (frames(40, &mut random), Table::default());
         for key in KEYS.map(Key::new) {
             let (table, instant) = (Table::default(), 10 + random.below(21));
-            frames[..instant].iter().for_each(|it| _ = it.apply(&table, &Ranges::all()));
+            frames[..instant]
+                .iter()
+                .for_each(|it| _ = it.apply(&table, &Ranges::all()));
             table.read(key).map(|entry| shown.apply(key, entry));
         }
         let header = Header {
             first_journal: 2,
-            checkpoint: Checkpoint { standing: standing(), committed: 10, version: 10, ..Checkpoint::default() },
+            checkpoint: Checkpoint {
+                standing: standing(),
+                committed: 10,
+                version: 10,
+                ..Checkpoint::default()
+            },
         };
         snapshot::write(directory.path(), &shown, header, || Ok(30)).unwrap();
         write_journal(
@@ -142,8 +159,13 @@ fn a_changed_byte_is_a_tear_in_the_last_block_and_damage_anywhere_else() {
         bytes[position] ^= 1;
         fs::write(recovery::journal(path, 1), bytes).unwrap();
         let opened = Disk::open(path, SyncMode::Always, &Table::default());
-        let last = opened.map(|(_, it)| (it.committed + it.tail.len() as Index, it.standing.is_sure));
-        assert_eq!(last.ok(), (position >= ends[1]).then_some((1, false)), "{position}");
+        let last =
+            opened.map(|(_, it)| (it.committed + it.tail.len() as Index, it.standing.is_sure));
+        assert_eq!(
+            last.ok(),
+            (position >= ends[1]).then_some((1, false)),
+            "{position}"
+        );
     }
 }
 
@@ -166,7 +188,10 @@ fn a_bad_block_is_a_tear_if_no_later_one_has_followed_a_sync() {
     stored(&frames).for_each(|record| _ = journal.append(&vec![record]).unwrap());
     let reopen = || {
         let (_, end) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
-        (end.committed + end.tail.len() as Index, end.standing.is_sure)
+        (
+            end.committed + end.tail.len() as Index,
+            end.standing.is_sure,
+        )
     };
     assert_eq!(reopen(), (3, false));
     let mut bytes = fs::read(&path).unwrap();

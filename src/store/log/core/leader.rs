@@ -128,7 +128,11 @@ impl Leader {
                 body,
                 is_lasting: true,
             };
-            self.queue.push_front(Received { origin, request, arrived });
+            self.queue.push_front(Received {
+                origin,
+                request,
+                arrived,
+            });
         }
     }
 
@@ -160,7 +164,9 @@ impl Leader {
 
     pub fn laggards<C>(&self, member: &Member<C>) -> Vec<Seat> {
         let overdue = Some(member.last_at_ticks[0].min(member.last()));
-        let laggards = self.followers().filter(|(_, it)| it.stored < overdue || !it.is_linked);
+        let laggards = self
+            .followers()
+            .filter(|(_, it)| it.stored < overdue || !it.is_linked);
         laggards.map(|(seat, _)| seat).collect()
     }
 
@@ -187,7 +193,11 @@ impl Leader {
 
     pub fn propose<C>(&mut self, member: &mut Member<C>, slices: Vec<(Arc<Frame>, Mail)>) {
         assert!(self.stored_by_all(member).is_some(), "all have started");
-        assert_eq!(slices.len(), self.members.len(), "every member gets a slice");
+        assert_eq!(
+            slices.len(),
+            self.members.len(),
+            "every member gets a slice"
+        );
         for (seat, (frame, mail)) in slices.into_iter().enumerate() {
             let slice = Arc::new(Slice { frame, mail });
             if seat == self.seat {

@@ -155,7 +155,8 @@ impl<C> Member<C> {
         // Mutation: `!(stays && is_current)` → `!(stays && is_current) && false` fails `at_every_step`.
         if !(stays && is_current) {
             let callers = self.origin.give_up_sent();
-            self.outputs.extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
+            self.outputs
+                .extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
         }
         self.origin.recall();
         (self.committed, self.recorded) = (layout.cut, layout.cut);
@@ -242,7 +243,11 @@ impl<C> Member<C> {
     pub fn adopt(&mut self, ranges: &Ranges, source: Checkpoint, until: Index, is_sure: bool) {
         let mut frames = source.tail;
         frames.retain(|frame| frame.index <= until);
-        assert_eq!(source.committed + frames.len() as Index, until, "the source has the cut");
+        assert_eq!(
+            source.committed + frames.len() as Index,
+            until,
+            "the source has the cut"
+        );
         if self.last() < until {
             (self.committed, self.committed_version) = (source.committed, source.version);
             self.recorded = source.committed;
@@ -269,7 +274,8 @@ impl<C> Member<C> {
 
     pub fn checkpoint(&mut self, standing: Standing) {
         self.checkpoints.push_back(standing.clone());
-        self.outputs.push_back(Output::Checkpoint(self.end(standing)));
+        self.outputs
+            .push_back(Output::Checkpoint(self.end(standing)));
     }
 
     pub fn on_checkpointed(&mut self) {

@@ -83,7 +83,10 @@ impl<C> Origin<C> {
         let first = self.open.partition_point(|it| it.request.sequence <= sent);
         let previous = self.open.range(..first).next_back();
         let requests = self.open.range(first..).map(|it| it.request.clone());
-        (previous.map_or(0, |it| it.request.sequence), requests.collect())
+        (
+            previous.map_or(0, |it| it.request.sequence),
+            requests.collect(),
+        )
     }
 
     pub fn send_all(&mut self) -> Vec<Request> {

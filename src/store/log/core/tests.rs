@@ -24,7 +24,10 @@ fn advance(world: &mut World, steps: usize, random: &mut Rng) -> bool {
 fn enumerate(case: &Case) {
     let is_long = std::env::var_os("LONG_TESTS").is_some();
     for seed in 0..if is_long { 10 } else { 1 } {
-        let (mut world, mut random) = (World::new(case.size, case.size - 1, case.replicas), Rng::new(seed));
+        let (mut world, mut random) = (
+            World::new(case.size, case.size - 1, case.replicas),
+            Rng::new(seed),
+        );
         // The last node stays away until the first writes have been made.
         world.cut_power(case.size - 1, false);
         for step in 0.. {
@@ -42,7 +45,12 @@ fn enumerate(case: &Case) {
             // The short run takes the outages in turn.
             let in_turn = &case.outages[step as usize % case.outages.len()..][..1];
             for outage in if is_long { case.outages } else { in_turn } {
-                survive(case, world.clone(), *outage, &mut Rng::new(seed << 32 | step << 8 | u64::from(*outage)));
+                survive(
+                    case,
+                    world.clone(),
+                    *outage,
+                    &mut Rng::new(seed << 32 | step << 8 | u64::from(*outage)),
+                );
             }
         }
         world.check_end();
@@ -52,8 +60,14 @@ fn enumerate(case: &Case) {
 /// Cuts the power of some nodes, and brings them back one by one. Then another one goes down, and loses its disk.
 fn survive(case: &Case, mut world: World, outage: u8, random: &mut Rng) {
     let victims = Vec::from_iter((0..case.size).filter(|node| outage >> node & 1 == 1));
-    victims.iter().for_each(|node| world.cut_power(*node, random.below(4) == 0));
-    for (node, write) in random.sample((0..case.size).collect(), case.size).into_iter().zip(100..) {
+    victims
+        .iter()
+        .for_each(|node| world.cut_power(*node, random.below(4) == 0));
+    for (node, write) in random
+        .sample((0..case.size).collect(), case.size)
+        .into_iter()
+        .zip(100..)
+    {
         world.submit(random.below(case.size), write);
         advance(&mut world, random.below(80), random);
         world.restart(node);
@@ -65,7 +79,10 @@ fn survive(case: &Case, mut world: World, outage: u8, random: &mut Rng) {
         advance(&mut world, random.below(80), random);
         world.restart(lost);
     }
-    assert!(!advance(&mut world, MAX_STEPS, random), "the barriers do not end");
+    assert!(
+        !advance(&mut world, MAX_STEPS, random),
+        "the barriers do not end"
+    );
     world.submit((lost + 1) % case.size, 200);
     advance(&mut world, MAX_STEPS, random);
     assert!(world.answered.contains(&200), "the store takes no writes");
@@ -75,13 +92,21 @@ fn survive(case: &Case, mut world: World, outage: u8, random: &mut Rng) {
 #[test]
 fn three_nodes_keep_their_writes_through_an_outage_at_every_step() {
     for replicas in 1..=3 {
-        enumerate(&Case { size: 3, replicas, outages: &[1, 2, 3, 4, 5, 6, 7] });
+        enumerate(&Case {
+            size: 3,
+            replicas,
+            outages: &[1, 2, 3, 4, 5, 6, 7],
+        });
     }
 }
 
 #[test]
 fn five_nodes_keep_their_writes_through_an_outage_at_every_step() {
     for replicas in 2..=3 {
-        enumerate(&Case { size: 5, replicas, outages: &[1, 16, 3, 6, 17, 31] });
+        enumerate(&Case {
+            size: 5,
+            replicas,
+            outages: &[1, 16, 3, 6, 17, 31],
+        });
     }
 }

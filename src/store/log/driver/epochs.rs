@@ -7,7 +7,7 @@ use crate::protocol::ranges::Ranges;
 use crate::store::consensus::LeaseStatus;
 use crate::store::consensus::barrier::{Obstacle, SealedCopy};
 use crate::store::consensus::configuration::ConfigurationId;
-use crate::store::consensus::layout::{Claim, Offer, Index, Stage};
+use crate::store::consensus::layout::{Claim, Index, Offer, Stage};
 use crate::store::local::{Checkpoint, Epoch, Room};
 use crate::store::log::core::Invitation;
 
@@ -38,7 +38,10 @@ impl Log {
         if has_cut_link != self.claim().offer.has_cut_link {
             self.change_offer(|offer| offer.has_cut_link = has_cut_link);
         }
-        if let Some(epoch) = self.local.epoch().filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
+        if let Some(epoch) = self
+            .local
+            .epoch()
+            .filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
             && !epoch.layout.offers[epoch.layout.leader].has_cut_link
         {
             self.step_in(&epoch, |state| state.core.seal());
@@ -53,7 +56,11 @@ impl Log {
             let Some(status) = self.agreement.lease_status() else {
                 return;
             };
-            if state.epoch.as_ref().is_none_or(|it| it.id < status.configuration.id) {
+            if state
+                .epoch
+                .as_ref()
+                .is_none_or(|it| it.id < status.configuration.id)
+            {
                 ended = state.epoch.clone();
                 begun = self.begin(state, &status);
             }
@@ -62,7 +69,9 @@ impl Log {
                 state.core.seal();
             }
             state.copy = match &status.obstacle {
-                Some(Obstacle::Copies(copies)) => copies.iter().find(|it| it.to == status.voter).cloned(),
+                Some(Obstacle::Copies(copies)) => {
+                    copies.iter().find(|it| it.to == status.voter).cloned()
+                }
                 _ => None,
             };
         });
@@ -71,7 +80,9 @@ impl Log {
             return;
         };
         let former = ended.iter().flat_map(|it| it.locations());
-        former.filter(|at| epoch.locations().all(|it| it != *at)).for_each(|at| self.holders.hang_up(at));
+        former
+            .filter(|at| epoch.locations().all(|it| it != *at))
+            .for_each(|at| self.holders.hang_up(at));
         if let Some(seat) = epoch.seat.filter(|seat| *seat != epoch.layout.leader) {
             self.spawn("log", move |log| log.follow(&epoch, seat));
         }
@@ -100,7 +111,9 @@ impl Log {
             seat: configuration.seat_of(&me),
         });
         state.rooms = vec![Room::default(); layout.shares.len()];
-        std::mem::take(&mut state.links).values().for_each(|link| link.close());
+        std::mem::take(&mut state.links)
+            .values()
+            .for_each(|link| link.close());
         state.epoch = Some(Arc::new(Epoch::new(configuration, me, seat)));
         state.epoch.clone()
     }
@@ -154,7 +167,10 @@ impl Log {
 }
 
 fn wanted(state: &State) -> Ranges {
-    let share = state.epoch.as_ref().and_then(|it| Some(&it.layout.shares[it.seat?]));
+    let share = state
+        .epoch
+        .as_ref()
+        .and_then(|it| Some(&it.layout.shares[it.seat?]));
     share.map_or(Ranges::NONE, |share| share.wanted.clone())
 }
 
@@ -165,12 +181,15 @@ fn find_chore(state: &State, tidied: Option<ConfigurationId>) -> Option<Chore> {
         _ if core.is_checkpointing() => None,
         Stage::Sealed(seal) => {
             // A short log still names the ranges that the copy is about to replace.
-            let is_void = |copy: &SealedCopy| copy.until.is_some_and(|(until, _)| seal.last < until);
+            let is_void =
+                |copy: &SealedCopy| copy.until.is_some_and(|(until, _)| seal.last < until);
             let is_open = |copy: &SealedCopy| is_void(copy) || !held.covers(&copy.ranges);
             state.copy.clone().filter(is_open).map(Chore::CopySealed)
         }
         Stage::Busy if !core.is_sealed() => Some(Chore::Move(&wanted - held)),
-        Stage::Complete if epoch.layout.is_settled() && tidied != Some(epoch.id) => Some(Chore::Tidy),
+        Stage::Complete if epoch.layout.is_settled() && tidied != Some(epoch.id) => {
+            Some(Chore::Tidy)
+        }
         Stage::Busy | Stage::Complete => None,
     }
 }

@@ -22,7 +22,10 @@ impl Log {
     pub fn accept(self: &Arc<Self>, stream: Stream) -> io::Result<()> {
         let link = Link::new(stream)?;
         let mut reader = link.reader();
-        if let Message::Introduction { epoch: (identity, id), seat } = reader.next()?
+        if let Message::Introduction {
+            epoch: (identity, id),
+            seat,
+        } = reader.next()?
             && let Some(epoch) = self.local.wait_for_epoch(id, Instant::now() + EARLY_LINK)
             && (epoch.layout.identity, epoch.seat) == (identity, Some(epoch.layout.leader))
             && seat < epoch.size()
@@ -34,7 +37,10 @@ impl Log {
 
     /// Keeps a link to the leader open until the epoch is over. Blocks.
     pub(super) fn follow(self: &Arc<Self>, epoch: &Epoch, seat: Seat) {
-        let (dialer, leader) = (self.node.member_dialer().for_slow_links(), epoch.layout.leader);
+        let (dialer, leader) = (
+            self.node.member_dialer().for_slow_links(),
+            epoch.layout.leader,
+        );
         while !epoch.is_over() {
             match Link::dial(&dialer, epoch.location(leader)) {
                 Ok(link) => {
@@ -43,7 +49,9 @@ impl Log {
                     link.flush();
                     self.serve((epoch, leader), &link, link.reader());
                 }
-                Err(e) if e.is_unreachable() => self.node.report_unreachable(epoch.location(leader), &e),
+                Err(e) if e.is_unreachable() => {
+                    self.node.report_unreachable(epoch.location(leader), &e)
+                }
                 Err(e) => debug!("cannot open a link to the leader: {e}"),
             }
             if self.stopped.wait_for(TICK / 2) {
@@ -53,12 +61,20 @@ impl Log {
     }
 
     /// Reads from a link until it fails. The link replaces any earlier one to its peer.
-    fn serve(self: &Arc<Self>, (epoch, peer): (&Epoch, Seat), link: &Arc<Link>, mut reader: Reader) {
+    fn serve(
+        self: &Arc<Self>,
+        (epoch, peer): (&Epoch, Seat),
+        link: &Arc<Link>,
+        mut reader: Reader,
+    ) {
         let writer = link.clone();
         self.spawn("log link", move |_| writer.write_leftovers());
         self.guard(|| {
             let is_current = self.step_in(epoch, |state| {
-                state.links.insert(peer, link.clone()).inspect(|earlier| earlier.close());
+                state
+                    .links
+                    .insert(peer, link.clone())
+                    .inspect(|earlier| earlier.close());
                 // The last link may have lost this member's report.
                 if let Some(own) = epoch.seat {
                     state.rooms[own] = Room::default();
@@ -83,7 +99,10 @@ impl Log {
         });
         link.close();
         let has_ended = self.step_in(epoch, |state| {
-            let is_last = state.links.get(&peer).is_some_and(|it| Arc::ptr_eq(it, link));
+            let is_last = state
+                .links
+                .get(&peer)
+                .is_some_and(|it| Arc::ptr_eq(it, link));
             if is_last {
                 state.links.remove(&peer);
                 state.core.on_link(peer, false);

@@ -122,7 +122,10 @@ impl World {
     /// Returns a world in which the first `founders` of `size` nodes have chosen a configuration.
     pub fn new(size: usize, founders: usize, replicas: usize) -> World {
         let members = Vec::from_iter((0..founders).map(|node| member(node, 1)));
-        let offer = Offer { replicas: Some(replicas), ..Offer::default() };
+        let offer = Offer {
+            replicas: Some(replicas),
+            ..Offer::default()
+        };
         let node = Node {
             core: Some(Core::new(Checkpoint::default())),
             generation: 1,
@@ -154,7 +157,11 @@ impl World {
 
     pub fn submit(&mut self, node: usize, write: u8) {
         if let Some(core) = &mut self.nodes[node].core {
-            core.submit([(Language::Keys, Arc::new(vec![write].into()), Patience::Limited(write))]);
+            core.submit([(
+                Language::Keys,
+                Arc::new(vec![write].into()),
+                Patience::Limited(write),
+            )]);
             self.take_outputs(node);
         }
     }
@@ -171,7 +178,10 @@ impl World {
     pub fn restart(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if node.core.is_none() {
-            (node.core, node.table) = (Some(Core::new(node.disk.end.clone())), node.disk.table.clone());
+            (node.core, node.table) = (
+                Some(Core::new(node.disk.end.clone())),
+                node.disk.table.clone(),
+            );
             node.generation += 1;
             self.is_stuck = false;
         }
@@ -203,15 +213,25 @@ impl World {
     }
 
     fn wanted(&self, node: &Node) -> Ranges {
-        let layout = node.epoch.and_then(|it| self.configurations[it].layout.as_ref());
-        layout.zip(node.seat).map_or(Ranges::NONE, |(layout, seat)| layout.shares[seat].wanted.clone())
+        let layout = node
+            .epoch
+            .and_then(|it| self.configurations[it].layout.as_ref());
+        layout
+            .zip(node.seat)
+            .map_or(Ranges::NONE, |(layout, seat)| {
+                layout.shares[seat].wanted.clone()
+            })
     }
 
     fn needs_barrier(&self) -> bool {
         let (configuration, layout) = self.latest();
-        let running = self.running().map(|(index, node, _)| member(index, node.generation));
+        let running = self
+            .running()
+            .map(|(index, node, _)| member(index, node.generation));
         let current = Some(self.configurations.len() - 1);
-        let stage = |(_, node, core): (_, &Node, &Core<u8>)| (node.epoch == current).then(|| core.stage(&self.wanted(node)));
+        let stage = |(_, node, core): (_, &Node, &Core<u8>)| {
+            (node.epoch == current).then(|| core.stage(&self.wanted(node)))
+        };
         let stages = Vec::from_iter(self.running().map(stage));
         !running.eq(configuration.members.iter().cloned())
             || stages.iter().any(|it| matches!(it, Some(Stage::Sealed(_))))
@@ -222,7 +242,11 @@ impl World {
         let (current, needs_barrier) = (Some(self.configurations.len() - 1), self.needs_barrier());
         // A message waits for its link, and so for those before it.
         let mut links = BTreeSet::new();
-        let firsts = self.network.iter().enumerate().filter(|(_, it)| links.insert((it.0, it.1, it.2)));
+        let firsts = self
+            .network
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| links.insert((it.0, it.1, it.2)));
         let ready = firsts.filter(|(_, (epoch, _, to, _))| self.nodes[*to].epoch >= Some(*epoch));
         let mut steps = Vec::from_iter(ready.map(|(position, _)| Step::Deliver(position)));
         for (index, node, core) in self.running() {
@@ -231,15 +255,26 @@ impl World {
             let possible = [
                 (Step::Sync(index), !node.unsynced.is_empty()),
                 (Step::Execute(index), core.has_work()),
-                (Step::Seal(index), needs_barrier && node.epoch == current && !core.is_sealed()),
+                (
+                    Step::Seal(index),
+                    needs_barrier && node.epoch == current && !core.is_sealed(),
+                ),
                 (Step::Learn(index), node.epoch != current),
-                (Step::Move(index), is_free && is_moving && self.sources(index).is_some()),
-                (Step::CopySealed(index), is_free && self.sealed_copy(index).is_some()),
+                (
+                    Step::Move(index),
+                    is_free && is_moving && self.sources(index).is_some(),
+                ),
+                (
+                    Step::CopySealed(index),
+                    is_free && self.sealed_copy(index).is_some(),
+                ),
             ];
             steps.extend(possible.into_iter().filter(|it| it.1).map(|it| it.0));
         }
         let has_quorum = 2 * self.running().count() > self.nodes.len();
-        let all_reported = self.running().all(|(_, node, _)| node.reports.iter().any(|it| it.0 == node.generation));
+        let all_reported = self
+            .running()
+            .all(|(_, node, _)| node.reports.iter().any(|it| it.0 == node.generation));
         if needs_barrier && has_quorum && all_reported && !self.is_stuck {
             steps.push(Step::Choose);
         }
@@ -253,7 +288,10 @@ impl World {
         let (mut left, mut sources) = (&self.wanted(node) - &own.standing.held, Vec::new());
         for (member, share) in configuration.members.iter().zip(&layout.shares) {
             let source = &self.nodes[member.voter as usize];
-            let is_level = source.core.as_ref().is_some_and(|it| it.end().committed == own.committed);
+            let is_level = source
+                .core
+                .as_ref()
+                .is_some_and(|it| it.end().committed == own.committed);
             if source.epoch == node.epoch && is_level {
                 sources.push((member.voter as usize, &left & &share.held));
                 left -= &share.held;
@@ -297,8 +335,11 @@ impl World {
             Step::Learn(_) => self.learn(node),
             Step::Move(_) => {
                 let sources = self.sources(node).unwrap();
-                sources.iter().for_each(|(source, ranges)| self.copy(*source, node, ranges));
-                self.core(node).on_copied(&sources.iter().map(|it| &it.1).collect());
+                sources
+                    .iter()
+                    .for_each(|(source, ranges)| self.copy(*source, node, ranges));
+                self.core(node)
+                    .on_copied(&sources.iter().map(|it| &it.1).collect());
             }
             Step::CopySealed(_) => self.copy_sealed(node),
         }
@@ -323,21 +364,31 @@ impl World {
     }
 
     fn execute(&mut self, node: usize) {
-        let layout = self.configurations[self.nodes[node].epoch.unwrap()].layout.clone().unwrap();
+        let layout = self.configurations[self.nodes[node].epoch.unwrap()]
+            .layout
+            .clone()
+            .unwrap();
         let (closed, end) = (layout.closed(), self.core(node).end());
         let index = end.committed + end.tail.len() as u64 + 1;
         let version = end.tail.back().map_or(end.version, |it| it.version) + 1;
-        let (mut frame, mut mail) = (Frame::new(index, version), vec![Mail::default(); layout.shares.len()]);
+        let (mut frame, mut mail) = (
+            Frame::new(index, version),
+            vec![Mail::default(); layout.shares.len()],
+        );
         for received in self.core(node).take_requests() {
             self.runs += 1;
             let points = points(received.request.body[0], self.runs);
             let reply = if points.iter().any(|it| closed.contains(*it)) {
                 Err(String::new())
             } else {
-                points.into_iter().for_each(|point| frame.delete(Key { point, bytes: b"" }, version));
+                points
+                    .into_iter()
+                    .for_each(|point| frame.delete(Key { point, bytes: b"" }, version));
                 Ok(Default::default())
             };
-            mail[received.origin].replies.push((received.request.sequence, reply));
+            mail[received.origin]
+                .replies
+                .push((received.request.sequence, reply));
         }
         let frame = Arc::new(frame);
         let slices = layout.shares.iter().map(|it| frame.select(&it.followed()));
@@ -355,21 +406,34 @@ impl World {
         }
         let members = configuration.members.iter().zip(&layout.shares);
         let mut shares = members.chain(configuration.absent.iter().zip(&layout.absent));
-        let share = shares.find(|(it, _)| it.voter == index as u64).map(|it| it.1);
+        let share = shares
+            .find(|(it, _)| it.voter == index as u64)
+            .map(|it| it.1);
         let seat = configuration.seat_of(&member(index, node.generation).node);
-        node.seat = core.start(&Invitation { epoch: configuration.id, layout, share, seat });
+        node.seat = core.start(&Invitation {
+            epoch: configuration.id,
+            layout,
+            share,
+            seat,
+        });
         assert_eq!(node.seat, seat, "a node has what it has reported");
         assert!(share.is_none_or(|it| it.held == core.standing().held));
         core.greet(None);
         if seat == Some(layout.leader) {
-            (0..layout.shares.len()).filter(|it| *it != layout.leader).for_each(|it| core.on_link(it, true));
+            (0..layout.shares.len())
+                .filter(|it| *it != layout.leader)
+                .for_each(|it| core.on_link(it, true));
         }
     }
 
     fn copy(&mut self, from: usize, to: usize, ranges: &Ranges) {
         let rows = self.nodes[from].table.clone();
-        self.nodes[to].table.retain(|point| !ranges.contains(*point));
-        self.nodes[to].table.extend(rows.into_iter().filter(|it| ranges.contains(*it)));
+        self.nodes[to]
+            .table
+            .retain(|point| !ranges.contains(*point));
+        self.nodes[to]
+            .table
+            .extend(rows.into_iter().filter(|it| ranges.contains(*it)));
     }
 
     fn copy_sealed(&mut self, node: usize) {
@@ -379,7 +443,9 @@ impl World {
             return self.core(node).on_copied(&copy.ranges);
         };
         let mut end = self.core(source).end();
-        end.tail.iter_mut().for_each(|frame| *frame = frame.select(&copy.ranges));
+        end.tail
+            .iter_mut()
+            .for_each(|frame| *frame = frame.select(&copy.ranges));
         self.core(node).prepare_copy(until.0, &closed);
         self.core(node).adopt(&copy.ranges, end, until);
     }
@@ -394,10 +460,19 @@ impl World {
             members.push(member(index, node.generation));
             claims.insert(index as u64, &own[chosen].1);
         }
-        let mut next = Configuration { members, ..current.clone() };
+        let mut next = Configuration {
+            members,
+            ..current.clone()
+        };
         next.id.epoch += 1;
         let exit_statuses = &Default::default();
-        match (Barrier { current, next, exit_statuses }).decide(|it| claims.get(&it.voter).copied()) {
+        match (Barrier {
+            current,
+            next,
+            exit_statuses,
+        })
+        .decide(|it| claims.get(&it.voter).copied())
+        {
             Ok(next) => {
                 self.configurations.push(next);
                 self.nodes.iter_mut().for_each(|node| node.reports.clear());
@@ -426,12 +501,20 @@ impl World {
                     }
                     node.unsynced.push_back(Job::Record(record));
                 }
-                Output::Checkpoint(end) => node.unsynced.push_back(Job::Checkpoint(end, node.table.clone())),
+                Output::Checkpoint(end) => node
+                    .unsynced
+                    .push_back(Job::Checkpoint(end, node.table.clone())),
                 Output::Commit(committed) => {
                     node.table.extend(committed.slice.frame.points());
                     self.seen.extend(committed.slice.frame.points());
-                    for ((_, reply), caller) in committed.slice.mail.replies.iter().zip(committed.callers) {
-                        let callers = if reply.is_ok() { &mut self.answered } else { &mut self.refused };
+                    for ((_, reply), caller) in
+                        committed.slice.mail.replies.iter().zip(committed.callers)
+                    {
+                        let callers = if reply.is_ok() {
+                            &mut self.answered
+                        } else {
+                            &mut self.refused
+                        };
                         callers.extend(caller);
                     }
                 }
@@ -441,7 +524,14 @@ impl World {
             }
         }
         let (epoch, stage) = (core.standing().epoch, core.stage(&Ranges::NONE));
-        let report = (node.generation, Claim { epoch, stage, offer: Offer::default() });
+        let report = (
+            node.generation,
+            Claim {
+                epoch,
+                stage,
+                offer: Offer::default(),
+            },
+        );
         let is_sealed = matches!(report.1.stage, Stage::Sealed(_));
         if node.epoch == Some(latest) && is_sealed && node.reports.last() != Some(&report) {
             node.reports.push(report);
@@ -456,11 +546,20 @@ impl World {
             let Some((epoch, seat)) = node.epoch.zip(node.seat) else {
                 continue;
             };
-            if self.configurations[epoch..].iter().all(|it| it.contains(&me)) {
+            if self.configurations[epoch..]
+                .iter()
+                .all(|it| it.contains(&me))
+            {
                 let held = &self.configurations[epoch].layout.as_ref().unwrap().shares[seat].held;
                 let tail = Table::from_iter(core.end().tail.iter().flat_map(|it| it.points()));
-                let lacks = |it: &&u32| held.contains(**it) && !node.table.contains(it) && !tail.contains(it);
-                assert_eq!(self.seen.iter().find(lacks), None, "node {index} would serve a stale read");
+                let lacks = |it: &&u32| {
+                    held.contains(**it) && !node.table.contains(it) && !tail.contains(it)
+                };
+                assert_eq!(
+                    self.seen.iter().find(lacks),
+                    None,
+                    "node {index} would serve a stale read"
+                );
             }
         }
     }
@@ -468,20 +567,38 @@ impl World {
     /// Checks that the running nodes have settled, and that each write is whole, at most once, and there if answered.
     pub fn check_end(&self) {
         let (configuration, layout) = self.latest();
-        assert!(!self.needs_barrier() && layout.is_settled(), "the store does not settle");
+        assert!(
+            !self.needs_barrier() && layout.is_settled(),
+            "the store does not settle"
+        );
         assert!(layout.absent.is_empty(), "a range stays closed");
         for (member, share) in configuration.members.iter().zip(&layout.shares) {
-            let held = |table: &Table| Table::from_iter(table.iter().copied().filter(|it| share.held.contains(*it)));
-            assert_eq!(held(&self.nodes[member.voter as usize].table), held(&self.seen));
+            let held = |table: &Table| {
+                Table::from_iter(table.iter().copied().filter(|it| share.held.contains(*it)))
+            };
+            assert_eq!(
+                held(&self.nodes[member.voter as usize].table),
+                held(&self.seen)
+            );
         }
         for write in 0..=u8::MAX {
-            let found = self.seen.iter().filter(|point| **point as u8 == write).count();
-            let possible: &[usize] = match (self.answered.contains(&write), self.refused.contains(&write)) {
+            let found = self
+                .seen
+                .iter()
+                .filter(|point| **point as u8 == write)
+                .count();
+            let possible: &[usize] = match (
+                self.answered.contains(&write),
+                self.refused.contains(&write),
+            ) {
                 (true, _) => &[2],
                 (_, true) => &[0],
                 _ => &[0, 2],
             };
-            assert!(possible.contains(&found), "write {write} has {found} effects");
+            assert!(
+                possible.contains(&found),
+                "write {write} has {found} effects"
+            );
         }
     }
 }
