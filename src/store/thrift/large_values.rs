@@ -1,10 +1,10 @@
 //! The Thrift methods that read and write [large values](crate::protocol::large) in parts.
 
+use super::rights::{check_read, check_write};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::ContentId;
 use crate::store::keys::{Change, Write, Written};
 use crate::store::log_store::LogStore;
-use crate::store::thrift_port::rights::{check_read, check_write};
 
 fn position(number: i32) -> Result<usize, StoreError> {
     usize::try_from(number)

@@ -6,6 +6,8 @@ use std::time::Duration;
 use log::debug;
 use thrift::{ApplicationError, ApplicationErrorKind};
 
+use super::rights::{check_prefix, check_range, check_read, check_write};
+use super::tariffs;
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
@@ -21,8 +23,6 @@ use crate::rpc::{caller, takeover};
 use crate::store::keys::{Attempt, Change, Comparison, Expected, Write, Written};
 use crate::store::log_store::LogStore;
 use crate::store::node_stats::for_caller;
-use crate::store::thrift_port::rights::{check_prefix, check_range, check_read, check_write};
-use crate::store::thrift_port::tariffs;
 use crate::sys::Instant;
 
 /// The pause before a `put` is tried again.

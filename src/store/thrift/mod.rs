@@ -6,13 +6,16 @@
 //! | `methods` | Decodes all other calls, and encodes their replies. |
 //! | `large_values` | Reads and writes large values in parts. |
 //! | `status`, `metrics` | Report the state of the node over Thrift and HTTP. |
+//! | `rights`, `tariffs` | Say which right and which memory each call needs. |
 //! | `codec` | Reads and writes the most frequent calls without the generated code. |
 
 pub(super) mod codec;
 mod large_values;
 mod methods;
 mod metrics;
+pub(super) mod rights;
 mod status;
+pub(super) mod tariffs;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,8 +32,6 @@ use super::consensus::Host;
 use super::keys::{Change, Write};
 use super::local::Disk;
 use super::log_store::LogStore;
-use super::thrift_port::rights;
-use super::thrift_port::tariffs;
 use crate::auth::{Action, Right};
 use crate::base::budget::Use;
 use crate::base::error::Error;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::{StoreHandler, tariffs};
+use super::StoreHandler;
 use crate::auth::{Action, Right};
 use crate::base::budget::{Budget, Reservation, UNIT, Use};
 use crate::base::refusal::{RefusalKind, StoreError};
@@ -38,6 +38,7 @@ use crate::store::thrift::codec::{
     FETCH_AS_OWNER, increment_reply, put_fetch_as_owner_reply, put_fetched, put_refused,
     put_reply_header, split_fetch, split_fetch_as_owner, split_increment, split_write, write_reply,
 };
+use crate::store::thrift::tariffs;
 use crate::store::writing::writer::Written;
 use crate::sys::{Instant, shares};
 

@@ -2,7 +2,6 @@
 
 use super::StoreHandler;
 use super::fast_path::fetch_within;
-use super::rights::{check_read, check_write};
 use crate::auth::Right;
 use crate::base::refusal::RefusalKind;
 use crate::diststore as wire;
@@ -15,6 +14,7 @@ use crate::protocol::wire::{invalid, refused, to_read_result};
 use crate::rpc::caller;
 use crate::store::large_values::Term;
 use crate::store::replica_reads::Purpose;
+use crate::store::thrift::rights::{check_read, check_write};
 
 fn position(number: i32) -> thrift::Result<usize> {
     usize::try_from(number)

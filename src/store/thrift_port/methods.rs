@@ -8,8 +8,6 @@ use super::StoreHandler;
 use super::fast_path::fetch_within;
 use super::large_calls;
 use super::monitoring::node_stats;
-use super::rights::{check_prefix, check_range, check_read, check_request, check_write};
-use super::tariffs;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::collections::{Collection, display};
@@ -34,6 +32,10 @@ use crate::store::node_stats::for_caller;
 use crate::store::peer_wire::decode_replicated;
 use crate::store::rebalance::Pull;
 use crate::store::storage::key_log::Place;
+use crate::store::thrift::rights::{
+    check_prefix, check_range, check_read, check_request, check_write,
+};
+use crate::store::thrift::tariffs;
 use crate::store::writing::turns::Turn;
 use crate::sys::Instant;
 

@@ -5,8 +5,6 @@ mod fast_path;
 mod large_calls;
 mod methods;
 mod monitoring;
-pub(super) mod rights;
-pub(super) mod tariffs;
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -34,6 +32,7 @@ use crate::store::consensus::Host;
 use crate::store::rebalance_driver::handoff::leave_and_hand_off;
 use crate::store::store::Store;
 use crate::store::threads::Threads;
+use crate::store::thrift::rights;
 
 /// The Thrift handler of a store node. Cloning it is cheap, and all clones share the same store.
 #[derive(Clone)]
