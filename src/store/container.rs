@@ -4,19 +4,10 @@
 //! limits here are therefore meant for usual loads. For all others, the node measures its memory, and lowers the limit
 //! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
-use std::time::Duration;
-
-use super::storage::memory::MemoryBudget;
-use super::table::Table;
 use super::work_memory::{WRITE_COPIES, WorkMemory};
 use crate::base::refusal::{RefusalKind, StoreError};
-use crate::base::shutdown::Shutdown;
-use crate::sys::anonymous_memory;
 
 const MIB: usize = 1 << 20;
-
-/// How often the memory of the process is measured.
-const GAUGE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What the program and some hundred connections take, and what the buffers of a busy data directory add.
 const PROGRAM: usize = 16 * MIB;
@@ -146,28 +137,6 @@ impl Container {
     pub fn loan(self, resident: usize) -> Option<usize> {
         let free = self.lasting().saturating_sub(resident.max(self.overhead()));
         self.may_lend.then_some(free)
-    }
-}
-
-/// Adapts the memory limits to the room in the node's container, if it has one, until the store stops.
-pub(super) fn gauge(
-    stopped: &Shutdown,
-    (memory, table): (&MemoryBudget, &Table),
-    work_memory: &WorkMemory,
-) {
-    while let Some(container) = memory.container()
-        && !stopped.is_requested()
-    {
-        let (resident, reserved) = (anonymous_memory(), work_memory.used());
-        // Requests reserve memory for their worst case, so only a part of it is resident.
-        let without = |reserved: usize| resident.saturating_sub(reserved / 2);
-        // What a request has borrowed is not available to keys.
-        let lasting = without(reserved.min(container.work_memory));
-        memory.adapt(table.usage(), lasting);
-        if let Some(bytes) = container.loan(without(reserved)) {
-            work_memory.lend(bytes);
-        }
-        stopped.wait_for(GAUGE_INTERVAL);
     }
 }
 

@@ -25,12 +25,14 @@
 //! |---|---|
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `thrift` | Serves a store on the log over Thrift. The parts from here to `local` are those of the log. |
+//! | `handoff`, `rivals` | Keep a leaving node until others hold its keys, and stop a store that was founded by mistake. |
 //! | `log_store` | Creates the parts of a store on the log, and connects them. |
+//! | `stored` | Reads the data directory when a node starts. |
 //! | `keys`, `moves`, `members` | Run the native requests, move ranges, and connect the log to the consensus. |
 //! | `log` | Puts all writes into one order, and replicates them. |
 //! | `holders` | Reads the keys that other nodes hold. |
 //! | `local` | Holds the frames that this node has committed, and answers reads from them. |
-//! | `node_stats` | Reports what does not depend on the keys. |
+//! | `node_stats` | Reports what does not depend on the engine. |
 //! | `threads`, `access` | Run the store's background threads, and offer its operations to the Redis port. |
 //! | `store` | Creates the parts and connects them. |
 //! | `bus` | Carries messages between the Redis ports of the members. |

@@ -3,20 +3,15 @@
 use serde_json::Value;
 
 use super::consensus::LeaseStatus;
-use super::table::Table;
 use super::traffic::redis_stats;
 use crate::auth::Right;
 use crate::base::error::Error;
 use crate::diststore as wire;
 use crate::node::Node;
-use crate::protocol::placement::Key;
 use crate::rpc::caller;
 use crate::status::key::KeyStatus;
 use crate::status::store::StoreStatus;
 use crate::sys::Mutex;
-
-/// The most keys of which a node's status warns.
-const MAX_WARNINGS: usize = 10;
 
 /// Has the previous status, from which the speed of a rebalance follows. The lock is not held during a call.
 #[derive(Default)]
@@ -36,25 +31,6 @@ impl StatusPage {
 
 pub(super) fn key_page(node: &Node, key: &[u8]) -> Result<Value, Error> {
     Ok(KeyStatus::ask(node.dialer(), node.location(), key)?.json())
-}
-
-/// Returns a sentence for each of this node's largest collections that are near their limit of `max` bytes.
-pub(super) fn size_warnings(
-    table: &Table,
-    max: usize,
-    is_own: impl Fn(Key<'_>) -> bool,
-) -> Vec<String> {
-    let large = table.large.above(max / 5 * 4);
-    let own = large
-        .iter()
-        .map(|(size, key)| (size, Key::new(key)))
-        .filter(|(_, key)| is_own(*key));
-    let warning = |(size, key)| {
-        format!(
-            "holds the key {key}, which has {size} of at most {max} bytes; remove items or raise --max-value"
-        )
-    };
-    own.take(MAX_WARNINGS).map(warning).collect()
 }
 
 /// Answers `stats` with what the caller may know. Any user gets what clients need for their locks and scans.

@@ -7,11 +7,11 @@ use std::time::Duration;
 use log::warn;
 
 use super::cluster::watchdog::watch_calls;
-use super::container::gauge;
 use super::legacy::{Checker, SYNC_INTERVAL};
 use super::rebalance_driver::status_exchange::POLL_INTERVAL;
 use super::rebalance_driver::sweeper::LastSweep;
 use super::replication::stalled_writes::resend_stalled_writes;
+use super::storage::gauge::gauge;
 use super::storage::memory::MemoryLog;
 use super::store::Store;
 use super::traffic::Traffic;

@@ -22,6 +22,7 @@ mod loans;
 mod remote;
 mod transfers;
 pub(super) mod uploads;
+pub(crate) mod warnings;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +35,7 @@ use self::remote::RemoteContent;
 pub(crate) use self::transfers::Missing;
 use self::transfers::Transfers;
 use self::uploads::Uploads;
+use self::warnings::size_warnings;
 use super::cluster::peers::Peers;
 use super::cluster::view::View;
 use super::storage::Storage;
@@ -44,7 +46,6 @@ use crate::protocol::large::{Attachment, Content, ContentId, Link, sizes};
 use crate::protocol::placement::Key;
 use crate::protocol::transactions::{has_links, links_in};
 use crate::protocol::versions::{Entry, Value};
-use crate::store::node_stats::size_warnings;
 use crate::sys::{Block, Instant};
 
 /// How long a write waits for a short content before it is left for another attempt.

@@ -6,6 +6,7 @@
 mod awaited_keys;
 mod catalog;
 pub(super) mod deliveries;
+pub(crate) mod gauge;
 pub(super) mod hints;
 pub(super) mod key_locks;
 pub(super) mod key_log;

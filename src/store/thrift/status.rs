@@ -11,10 +11,11 @@ use crate::protocol::features::FEATURE_LEVEL;
 use crate::protocol::placement::Key;
 use crate::protocol::types::call_deadline;
 use crate::protocol::wire::members;
+use crate::store::large_values::warnings::size_warnings;
 use crate::store::local::Epoch;
 use crate::store::log_store::LogStore;
 use crate::store::members::Wait;
-use crate::store::node_stats::{of_node, size_warnings};
+use crate::store::node_stats::of_node;
 use crate::store::traffic::Traffic;
 use std::sync::Arc;
 
