@@ -13,12 +13,14 @@
 //! | `commands` | Defines each command's syntax, rights and effect. |
 //! | `state` | Holds the settings of a client, and what all clients share. |
 //! | `sentinel` | Agrees with the other members on the master that clients are sent to. |
+//! | `engine` | Stands for either kind of store. |
 //! | `scripts`, `pubsub` | Run Lua in a sandbox, and bring messages to their subscribers. |
 //! | `wire` | Parses requests and encodes replies. |
 //! | `workers`, `recent`, `profile` | Run jobs that may block, cache, and name a client. |
 
 mod commands;
 mod connections;
+mod engine;
 mod execution;
 mod profile;
 mod pubsub;
@@ -53,7 +55,7 @@ use crate::rpc::tls::identity::Identity;
 use crate::store::access::OPERATION_TIMEOUT;
 use crate::sys::{memory_limit, processors, thread};
 
-pub(crate) use self::state::engine::Engine;
+pub(crate) use self::engine::Engine;
 pub(crate) use self::state::password::Password;
 pub(crate) use self::state::service::Settings;
 

@@ -10,7 +10,7 @@ use crate::protocol::collections::{
 };
 use crate::protocol::header::has_header;
 use crate::protocol::large::{Content, Draft};
-use crate::redis::state::engine::ValueLimits;
+use crate::redis::engine::ValueLimits;
 use crate::redis::wire::reply::{Outcome, Reply, WRONG_TYPE};
 use crate::store::{Entry, Value};
 

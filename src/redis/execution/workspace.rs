@@ -20,7 +20,7 @@ use crate::protocol::placement::KeyBytes;
 use crate::protocol::request::{Condition, Terms, WriteRequest};
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::procedure::Change;
-use crate::redis::state::engine::ValueLimits;
+use crate::redis::engine::ValueLimits;
 use crate::store::Entry;
 use crate::store::access::{Found, Purpose, Seen, Transaction};
 use crate::store::store::Store;

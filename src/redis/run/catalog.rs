@@ -10,7 +10,7 @@ use crate::protocol::scan::pages::Priority;
 use crate::protocol::versions::written_at;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::procedure::{Catalog, KeyList, Keys, RingPage};
-use crate::redis::state::engine::ValueLimits;
+use crate::redis::engine::ValueLimits;
 use crate::redis::wire::reply::{OK, Outcome, Reply};
 use crate::store::holders::Listing;
 use crate::store::local::Databases;

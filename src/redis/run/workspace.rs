@@ -27,7 +27,7 @@ use crate::redis::commands::key_state::{Expiry, KeyState, Saved, Undo};
 use crate::redis::commands::meter::Meter;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::{Change, Keys, Procedure, Survey};
-use crate::redis::state::engine::ValueLimits;
+use crate::redis::engine::ValueLimits;
 use crate::redis::state::service::Service;
 use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, TOO_MUCH_DATA, TOO_MUCH_WORK};
 use crate::store::local::{Databases, Local, Obstacle, Read};

@@ -4,7 +4,6 @@ pub(super) mod blocked;
 pub(super) mod client;
 pub(super) mod clients;
 pub(super) mod cursors;
-pub(super) mod engine;
 pub(super) mod logins;
 pub(super) mod password;
 pub(super) mod service;
