@@ -8,7 +8,6 @@ use serde_bytes::Bytes;
 use super::account::{Account, Login};
 use super::audit::Audit;
 use super::entry::Entry;
-use super::gate::Gate;
 use super::right::{Right, shown};
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::StoreError;
@@ -56,7 +55,7 @@ impl Principal {
     }
 
     /// Returns the principal for which a member has made a [`warrant`](Principal::warrant).
-    pub fn from_warrant(warrant: &[u8], gate: &Gate) -> Principal {
+    pub fn from_warrant(warrant: &[u8], audit: &Arc<Audit>) -> Principal {
         if warrant.is_empty() {
             return Principal::Unrestricted;
         }
@@ -70,7 +69,7 @@ impl Principal {
                 closer: Weak::new(),
                 peer,
             },
-            &gate.audit,
+            audit,
         )
     }
 

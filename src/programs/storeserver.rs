@@ -404,7 +404,7 @@ fn run_on_log(
     let leaving = store.clone();
     cli::end_node_on_signals(&node, move || leaving.at_risk());
     if is_returning {
-        store.find_members(&peers, is_forced)?;
+        store.rivals.find_members(&peers, is_forced)?;
         peers = vec![node.location().clone()];
     }
     let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);

@@ -6,26 +6,24 @@ use std::time::Duration;
 
 use log::debug;
 
-use super::CacheKeys;
 use super::client_reads::lister::Lister;
 use super::consensus::layout::Offer;
 use super::consensus::{Agreement, Consensus, LeaseStatus};
 use super::container::Container;
-use super::directory_claim::DirectoryClaim;
+use super::eviction::CacheKeys;
 use super::keys::{self, Keys, Legacy, Watches};
 use super::large_values::uploads::Uploads;
 use super::local::{Local, NodeRecord};
 use super::log::Log;
 use super::members::Members;
 use super::moves::{self, Progress};
+use super::rivals::Rivals;
 use super::storage::gauge::gauge;
 use super::storage::memory::MemoryBudget;
 use super::stored::Stored;
 use super::table::{Count, Table};
 use super::traffic::Traffic;
 use super::work_memory::WorkMemory;
-use crate::base::error::Error;
-use crate::base::location::Location;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::node::Node;
 use crate::protocol::PROTOCOL;
@@ -74,7 +72,7 @@ pub(crate) struct LogStore {
     pub(super) uploads: Arc<Uploads>,
     pub(super) legacy: Arc<Legacy>,
     pub(super) traffic: Arc<Traffic>,
-    pub(super) claim: Option<Arc<DirectoryClaim>>,
+    pub rivals: Arc<Rivals>,
     record: Arc<NodeRecord>,
     cache: Arc<CacheKeys>,
     founders: usize,
@@ -94,7 +92,7 @@ impl LogStore {
         if let Some(list) = stored.record.trust.as_deref() {
             node.trust().adopt(list.clone(), &list.origin);
         }
-        let claim = stored.claim(&node).map(Arc::new);
+        let claim = stored.claim(&node);
         let (agreement, (disk, promises)) = (Arc::new(Agreement::for_log()), stored.files.unzip());
         let table = (stored.table, stored.end.committed);
         let local = Local::new(node.clone(), agreement.clone(), settings.limits, table);
@@ -134,12 +132,17 @@ impl LogStore {
             local.check_upload(key, link, max_collection)
         });
         LogStore {
+            rivals: Arc::new(Rivals {
+                node: node.clone(),
+                log: log.clone(),
+                members: members.clone(),
+                claim,
+            }),
             watches: Arc::new(Watches::new(&node, keys.clone())),
             lister: Arc::new(Lister::new(keys.clone())),
             legacy: Arc::new(Legacy::new(keys.clone())),
             uploads: Arc::new(uploads),
             traffic: Arc::default(),
-            claim,
             record: Arc::new(stored.record),
             cache: Arc::new(settings.cache),
             node,
@@ -160,7 +163,7 @@ impl LogStore {
             self.members.found_with(self.founders, is_first);
         }
         self.spawn("upkeep", LogStore::keep_up);
-        self.spawn("claim", LogStore::watch_for_twin);
+        self.spawn("claim", |store| store.rivals.watch_for_twin());
         self.legacy.on_ring_change();
         self.spawn("legacy", |store| store.legacy.sweep());
         self.spawn("mover", |store| moves::run(&store.log, &store.received));
@@ -194,32 +197,6 @@ impl LogStore {
         (&self.local().memory, &self.local().table)
     }
 
-    /// Checks that this node may return with its directory, and begins to look for `peers` and for its former members.
-    ///
-    /// # Errors
-    /// Fails as [`DirectoryClaim::check`] does, or if this node would deny a member.
-    pub fn find_members(&self, peers: &[Location], is_forced: bool) -> Result<(), Error> {
-        let claim = self.claim.as_ref().expect("the node has a directory");
-        let mut seeds = claim.check(&self.node, peers, is_forced, |peer| {
-            self.check_store_of(peer)
-        })?;
-        seeds.extend(peers.iter().cloned());
-        seeds.remove(self.node.location());
-        let seeds = Vec::from_iter(seeds);
-        self.node.check_certificates(&seeds)?;
-        self.node.add_seeds(seeds).map_err(Error::Io)
-    }
-
-    /// Makes the node leave if its directory is a copy of a running node's.
-    fn watch_for_twin(&self) {
-        let watch = |claim: &DirectoryClaim| {
-            claim.watch_members(&self.node, &self.log.stopped, |at| self.stats_of(at))
-        };
-        if let Some(Err(twin)) = self.claim.as_deref().map(watch) {
-            self.log.fail(twin);
-        }
-    }
-
     /// Runs until the store stops.
     fn keep_up(&self) {
         let mut saved = None;
@@ -242,7 +219,7 @@ impl LogStore {
                     .inspect_err(|e| debug!("cannot save the node's record: {e}"));
                 saved = written.ok().map(|()| record);
             }
-            self.look_for_first_store();
+            self.rivals.look_for_first_store();
             self.log.stopped.wait_for(UPKEEP);
         }
     }

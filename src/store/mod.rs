@@ -25,9 +25,9 @@
 //! |---|---|
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
 //! | `thrift` | Serves a store on the log over Thrift. The parts from here to `local` are those of the log. |
-//! | `handoff`, `rivals` | Keep a leaving node until others hold its keys, and stop a store that was founded by mistake. |
+//! | `handoff` | Keeps a leaving node running until others hold its keys. |
 //! | `log_store` | Creates the parts of a store on the log, and connects them. |
-//! | `stored` | Reads the data directory when a node starts. |
+//! | `stored`, `rivals` | Read the data directory, and find its copies and any second store. |
 //! | `keys`, `moves`, `members` | Run the native requests, move ranges, and connect the log to the consensus. |
 //! | `log` | Puts all writes into one order, and replicates them. |
 //! | `holders` | Reads the keys that other nodes hold. |

@@ -1,31 +1,70 @@
-//! Finds out whether this node has founded a *second store* while the first one was out of reach.
+//! `Rivals`: finds the other stores and processes that claim to be this node's store, or this node.
 //!
-//! That happens when a node starts without its disk. The two stores never merge, because each has acknowledged writes
-//! that the other would replace. The second one stops serving instead, and keeps its keys.
+//! A node that starts without its disk, and cannot reach its cluster, founds a *second store*. The two stores never
+//! merge, because each has acknowledged writes that the other would replace. The second one stops serving instead, and
+//! keeps its keys. [`DirectoryClaim`] deals with the copies of a directory.
 
 use std::cmp::Reverse;
+use std::sync::Arc;
 
 use log::warn;
 
 use super::consensus::LeaseStatus;
-use super::log_store::LogStore;
+use super::directory_claim::DirectoryClaim;
+use super::log::Log;
+use super::members::Members;
 use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
+use crate::node::Node;
 use crate::protocol::types::PEER_TIMEOUTS;
 
 /// A store with this many voters must not stop merely because one of them has got an address that another cluster
 /// still remembers.
 const ESTABLISHED: usize = 3;
 
-impl LogStore {
+pub(crate) struct Rivals {
+    pub node: Node,
+    pub log: Arc<Log>,
+    pub members: Arc<Members>,
+    /// None without a data directory.
+    pub claim: Option<DirectoryClaim>,
+}
+
+impl Rivals {
+    /// Checks that this node may return with its directory, and begins to look for `peers` and for its former members.
+    ///
+    /// # Errors
+    /// Fails as [`DirectoryClaim::check`] does, or if this node would deny a member.
+    pub fn find_members(&self, peers: &[Location], is_forced: bool) -> Result<(), Error> {
+        let claim = self.claim.as_ref().expect("the node has a directory");
+        let mut seeds = claim.check(&self.node, peers, is_forced, |peer| {
+            self.check_store_of(peer)
+        })?;
+        seeds.extend(peers.iter().cloned());
+        seeds.remove(self.node.location());
+        let seeds = Vec::from_iter(seeds);
+        self.node.check_certificates(&seeds)?;
+        self.node.add_seeds(seeds).map_err(Error::Io)
+    }
+
+    /// Makes the node leave if its directory is a copy of a running node's.
+    pub fn watch_for_twin(&self) {
+        let watch = |claim: &DirectoryClaim| {
+            claim.watch_members(&self.node, &self.log.stopped, |at| self.stats_of(at))
+        };
+        if let Some(Err(twin)) = self.claim.as_ref().map(watch) {
+            self.log.fail(twin);
+        }
+    }
+
     /// Returns the id that [`NodeStats`] gives for this node's store, if it has one.
-    pub(super) fn store_id(&self) -> Option<i64> {
+    pub fn store_id(&self) -> Option<i64> {
         self.log.claim().identity().map(|identity| identity as i64)
     }
 
     /// Fails if the node at `peer` belongs to another store than this node's directory. Blocks for one call.
-    pub(super) fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
+    fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
         if self
             .stats_of(peer)
             .is_some_and(|it| self.is_other_store(&it))
@@ -39,8 +78,10 @@ impl LogStore {
     }
 
     /// Asks the nodes that may know of an earlier store, and stops serving if one does. Blocks for a few calls.
-    pub(super) fn look_for_first_store(&self) {
+    pub fn look_for_first_store(&self) {
         let Some(status) = self
+            .members
+            .agreement
             .lease_status()
             .filter(|_| !self.members.is_second_store())
         else {
@@ -79,7 +120,7 @@ impl LogStore {
             .is_some_and(|(theirs, ours)| theirs != ours)
     }
 
-    pub(super) fn stats_of(&self, peer: &Location) -> Option<NodeStats> {
+    fn stats_of(&self, peer: &Location) -> Option<NodeStats> {
         let ask = |peer: &mut StoreSyncClient<_, _>| peer.stats(false);
         self.node
             .dialer()

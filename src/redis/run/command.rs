@@ -37,7 +37,7 @@ impl Call<'_> {
     fn principal(&self, workspace: &Workspace<'_>) -> Principal {
         Principal::from_warrant(
             self.warrant,
-            &workspace.service.store.local_node().endpoint().gate,
+            &workspace.service.store.local_node().endpoint().gate.audit,
         )
     }
 

@@ -3,17 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
+pub use super::id::{ConfigurationId, Voter};
 use super::layout::Layout;
 use crate::protocol::placement::ProcessId;
 
 /// The limit on the number of members, and also on the number of absent members. It is far above the dozens
 /// of nodes that a store is designed for.
 pub(super) const MAX_VOTING_MEMBERS: usize = 1_000;
-
-/// The random id under which a node votes. It identifies a data directory, or a process that has none.
-pub type Voter = u64;
 
 /// One member of a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,21 +24,6 @@ pub struct VotingMember {
     pub is_leaving: bool,
     /// True if the member is leaving for good. It then keeps no vote, and does not count towards the cluster size.
     pub is_retiring: bool,
-}
-
-/// Identifies and orders configurations. A node adopts the configuration with the highest id that it receives.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct ConfigurationId {
-    /// The number of the era. When consensus starts, the number is taken from the cluster time. It grows by one
-    /// when an operator declares a majority of the voters gone.
-    pub era: u64,
-    /// The number of decisions since consensus started.
-    pub epoch: u64,
-    /// The voter that started the era. Two clusters that were started separately can have the same cluster id
-    /// and era, but never the same founder.
-    pub founder: Voter,
 }
 
 /// What is known about a member that has stopped running, ordered from the weakest claim to the strongest.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::configuration::ConfigurationId;
+use super::id::ConfigurationId;
 use crate::protocol::ranges::Ranges;
 
 /// The number of a frame. The first frame is 1, and an epoch goes on from its cut.

@@ -121,6 +121,7 @@ pub(crate) mod configuration;
 pub(crate) mod core;
 mod driver;
 mod file;
+mod id;
 pub(crate) mod layout;
 pub(crate) mod leases;
 pub(crate) mod paxos;

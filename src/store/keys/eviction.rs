@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::request::Request;
 use crate::protocol::placement::Key;
-use crate::store::CacheKeys;
+use crate::store::eviction::CacheKeys;
 use crate::store::eviction::victims::Sample;
 use crate::store::log::{Language, Log};
 use crate::store::storage::memory::MemoryLog;

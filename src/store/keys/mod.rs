@@ -41,8 +41,8 @@ use crate::protocol::versions::Entry;
 pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
 pub(crate) use self::legacy::Legacy;
-pub(crate) use self::receipts::Attempt;
-pub(crate) use self::request::{Change, Comparison, Expected, Write, Written};
+pub(crate) use self::receipts::{Attempt, Written};
+pub(crate) use self::request::{Change, Comparison, Expected, Write};
 pub(crate) use self::run::NATIVE;
 pub(crate) use self::watches::Watches;
 

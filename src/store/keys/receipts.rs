@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::request::Written;
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes};
+use crate::protocol::request::Executed;
 use crate::protocol::transactions::receipt_key;
 use crate::protocol::versions::{Entry, Value};
 use crate::store::log::Draft;
 
 /// How long a receipt is kept. No attempt runs later than half of this after its origin has got it.
 pub(super) const LIFE: Duration = Duration::from_mins(1);
+
+pub(crate) type Written = Result<Executed, StoreError>;
 
 /// The number of ids that share a key.
 const PER_KEY: i64 = 32;

@@ -7,10 +7,8 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::receipts::Attempt;
 use crate::base::encoding::encode;
-use crate::base::refusal::StoreError;
 use crate::protocol::features::Feature;
 use crate::protocol::placement::KeyBytes;
-use crate::protocol::request::Executed;
 use crate::protocol::versions::{Entry, Value};
 use crate::store::log::Body;
 
@@ -136,8 +134,6 @@ impl Change<'_> {
         }
     }
 }
-
-pub(crate) type Written = Result<Executed, StoreError>;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Comparison<'a> {

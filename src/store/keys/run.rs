@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use serde_bytes::ByteBuf;
 
-use super::receipts::{Attempt, Receipt, Receipts};
-use super::request::{Change, Compared, Comparison, Expected, Fetched, Request, Write, Written};
+use super::receipts::{Attempt, Receipt, Receipts, Written};
+use super::request::{Change, Compared, Comparison, Expected, Fetched, Request, Write};
 use crate::base::encoding::{decode, encode};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::collections::to_flat;

@@ -12,8 +12,10 @@
 //! consensus - epochs ---'
 //! ```
 
+mod clock;
 mod epochs;
 mod links;
+mod reports;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -48,14 +50,8 @@ pub(crate) use self::epochs::Chore;
 
 const TICK: Duration = Duration::from_millis(CALL_TIMEOUT.as_millis() as u64 / REQUEST_TICKS);
 
-/// The ticks between two heartbeats on a link.
-const HEARTBEAT_TICKS: usize = 5;
-
 /// The ticks for which a node that stops waits for its last requests. The other members may have stopped first.
 const DRAIN_TICKS: usize = 20;
-
-/// A node stops if a sync takes this long.
-const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The stack of the executor, on which scripts run.
 const EXECUTOR_STACK: usize = 8 << 20;
@@ -226,26 +222,6 @@ impl Log {
         link.inspect(|link| link.flush());
     }
 
-    /// Returns the link that must be flushed for that.
-    fn update_room(&self, state: &mut State) -> Option<Arc<Link>> {
-        let epoch = state.epoch.as_ref()?;
-        let (seat, leader) = (epoch.seat?, epoch.layout.leader);
-        let mut room = self
-            .local
-            .room(self.disk.as_ref().and_then(|it| it.full(&self.local)));
-        if room.limit.is_none() {
-            (room.used, room.applied) = (0, Index::MAX);
-        }
-        if room == state.rooms[seat] {
-            return None;
-        }
-        let link = state.links.get(&leader).cloned();
-        if seat == leader || link.is_some() {
-            state.set_room(seat, room.clone());
-        }
-        link.inspect(|link| link.push(Message::Room(room)))
-    }
-
     /// Stops serving, and ends the threads.
     pub fn stop(&self) {
         self.stopped.request();
@@ -317,47 +293,6 @@ impl Log {
     fn guard(&self, run: impl FnOnce()) {
         if catch_unwind(AssertUnwindSafe(run)).is_err() {
             self.fail(Error::Data("a thread of the log has panicked".into()));
-        }
-    }
-
-    fn keep_time(self: &Arc<Self>) {
-        for tick in 0.. {
-            if self.stopped.wait_for(TICK) {
-                return;
-            }
-            let links = self.step(|state| {
-                state.core.tick();
-                Vec::from_iter(state.links.values().cloned())
-            });
-            self.local.tick();
-            self.holders.answers.tick();
-            if let Some(disk) = &self.disk {
-                disk.measure();
-                self.node.set_disk_full(disk.full(&self.local).is_some());
-            }
-            self.report_room();
-            self.avoid_cut_links();
-            for laggard in &self.laggards() {
-                self.node.request_review(laggard);
-                if tick % HEARTBEAT_TICKS == 0 {
-                    self.node.report_slow(laggard);
-                }
-            }
-            if tick % HEARTBEAT_TICKS == 0 {
-                for link in links {
-                    link.push(Message::Heartbeat);
-                    link.flush();
-                }
-            }
-            if self
-                .disk
-                .as_ref()
-                .is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT)
-            {
-                self.fail(Error::Data(format!(
-                    "a sync of the data directory has taken {DISK_TIMEOUT:?}"
-                )));
-            }
         }
     }
 

@@ -132,10 +132,10 @@ impl LogStore {
             evicted_keys: self.evicted().map(|count| count as i64),
             history: (count_primary && Traffic::is_sampled(node.endpoint()))
                 .then(|| self.traffic.history(&local.memory)),
-            node_id: self.claim.as_ref().map(|it| it.id()),
-            node_age: self.claim.as_ref().map(|it| it.age()),
+            node_id: self.rivals.claim.as_ref().map(|it| it.id()),
+            node_age: self.rivals.claim.as_ref().map(|it| it.age()),
             is_second_store: Some(wait == Some(Wait::SecondStore)),
-            store_id: self.store_id(),
+            store_id: self.rivals.store_id(),
             era: configuration.map(|it| it.id.era as i64),
             size_warnings: epoch.as_ref().map(|epoch| {
                 size_warnings(&local.table, self.max_collection, |key| {

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use super::reports::wanted;
 use super::{Log, State};
 use crate::protocol::ranges::Ranges;
 use crate::store::consensus::LeaseStatus;
 use crate::store::consensus::barrier::{Obstacle, SealedCopy};
 use crate::store::consensus::configuration::ConfigurationId;
-use crate::store::consensus::layout::{Claim, Index, Offer, Stage};
+use crate::store::consensus::layout::{Index, Stage};
 use crate::store::local::{Checkpoint, Epoch, Room};
 use crate::store::log::core::Invitation;
 
@@ -21,33 +22,6 @@ pub(crate) enum Chore {
 }
 
 impl Log {
-    /// Returns what this node has, for its consensus. Never blocks.
-    pub fn claim(&self) -> Arc<Claim> {
-        self.claim.load_full()
-    }
-
-    pub(super) fn change_offer(&self, change: impl FnOnce(&mut Offer)) {
-        let (_state, mut claim) = (self.state.lock(), Claim::clone(&self.claim()));
-        change(&mut claim.offer);
-        self.claim.store(Arc::new(claim));
-    }
-
-    /// Ends the epoch if this node leads it, and one of its links has been cut since it was chosen.
-    pub(super) fn avoid_cut_links(&self) {
-        let has_cut_link = !self.node.cut_links().is_empty();
-        if has_cut_link != self.claim().offer.has_cut_link {
-            self.change_offer(|offer| offer.has_cut_link = has_cut_link);
-        }
-        if let Some(epoch) = self
-            .local
-            .epoch()
-            .filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
-            && !epoch.layout.offers[epoch.layout.leader].has_cut_link
-        {
-            self.step_in(&epoch, |state| state.core.seal());
-        }
-    }
-
     /// Acts on the latest result of the consensus: begins its epoch, or seals the present one.
     pub fn follow_consensus(self: &Arc<Self>) {
         let (mut begun, mut ended) = (None, None);
@@ -118,16 +92,6 @@ impl Log {
         state.epoch.clone()
     }
 
-    /// Publishes the core's claim, and returns true if it is new.
-    pub(super) fn update_claim(&self, state: &State) -> bool {
-        let claim = Claim {
-            epoch: state.core.standing().epoch,
-            stage: state.core.stage(&wanted(state)),
-            offer: self.claim.load().offer.clone(),
-        };
-        *self.claim.swap(Arc::new(claim.clone())) != claim
-    }
-
     /// Waits until the mover has something to do, unless the log stops. `tidied` is the last epoch that it has tidied.
     pub fn next_chore(&self, tidied: Option<ConfigurationId>) -> Option<(Arc<Epoch>, Chore)> {
         let (mut state, mut chore) = (self.state.lock(), None);
@@ -164,14 +128,6 @@ impl Log {
     pub fn end(&self) -> Checkpoint {
         self.state.lock().core.end()
     }
-}
-
-fn wanted(state: &State) -> Ranges {
-    let share = state
-        .epoch
-        .as_ref()
-        .and_then(|it| Some(&it.layout.shares[it.seat?]));
-    share.map_or(Ranges::NONE, |share| share.wanted.clone())
 }
 
 fn find_chore(state: &State, tidied: Option<ConfigurationId>) -> Option<Chore> {

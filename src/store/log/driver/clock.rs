@@ -1,0 +1,73 @@
+//! Does what is due at each tick: it ends overdue waits, sends heartbeats, and watches the disk and the other members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Log, TICK};
+use crate::base::error::Error;
+use crate::store::log::message::Message;
+
+/// The ticks between two heartbeats on a link.
+const HEARTBEAT_TICKS: usize = 5;
+
+/// A node stops if a sync takes this long.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl Log {
+    pub(super) fn keep_time(self: &Arc<Self>) {
+        for tick in 0.. {
+            if self.stopped.wait_for(TICK) {
+                return;
+            }
+            let links = self.step(|state| {
+                state.core.tick();
+                Vec::from_iter(state.links.values().cloned())
+            });
+            self.local.tick();
+            self.holders.answers.tick();
+            if let Some(disk) = &self.disk {
+                disk.measure();
+                self.node.set_disk_full(disk.full(&self.local).is_some());
+            }
+            self.report_room();
+            self.avoid_cut_links();
+            for laggard in &self.laggards() {
+                self.node.request_review(laggard);
+                if tick % HEARTBEAT_TICKS == 0 {
+                    self.node.report_slow(laggard);
+                }
+            }
+            if tick % HEARTBEAT_TICKS == 0 {
+                for link in links {
+                    link.push(Message::Heartbeat);
+                    link.flush();
+                }
+            }
+            if self
+                .disk
+                .as_ref()
+                .is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT)
+            {
+                self.fail(Error::Data(format!(
+                    "a sync of the data directory has taken {DISK_TIMEOUT:?}"
+                )));
+            }
+        }
+    }
+
+    /// Ends the epoch if this node leads it, and one of its links has been cut since it was chosen.
+    fn avoid_cut_links(&self) {
+        let has_cut_link = !self.node.cut_links().is_empty();
+        if has_cut_link != self.claim().offer.has_cut_link {
+            self.change_offer(|offer| offer.has_cut_link = has_cut_link);
+        }
+        if let Some(epoch) = self
+            .local
+            .epoch()
+            .filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
+            && !epoch.layout.offers[epoch.layout.leader].has_cut_link
+        {
+            self.step_in(&epoch, |state| state.core.seal());
+        }
+    }
+}
