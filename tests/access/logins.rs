@@ -4,7 +4,7 @@ use std::fs;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::resp::encode;
+use crate::resp::{encode, eval};
 use crate::site::{Site, password};
 
 #[test]
@@ -135,4 +135,19 @@ fn check_released_file(users: &str) {
     assert!(shop.call("set config:k v").starts_with("-NOPERM"));
     assert!(site.get(&node, Some("board"), "/metrics").contains(" 200 "));
     assert_eq!(site.redis(&node, Some("ops")).call("flushall"), "+OK");
+}
+
+#[test]
+fn the_leader_of_the_log_runs_a_script_with_the_rights_that_its_user_has_at_another_node() {
+    let site = Site::new("shop write=a:*\n");
+    let leader = site.start_with(&["--one-log", "--bootstrap"]);
+    let origin = site.start_with(&["--one-log", "--host", leader.at(), "--users", &site.users]);
+    let nodes = [leader, origin];
+    site.settle(&nodes);
+    let mut shop = site.redis(&nodes[1], Some("shop"));
+    let set = |key| eval(&format!("return redis.call('set', '{key}', 1)"), "0");
+    assert_eq!(shop.call(&set("a:1")), "+OK");
+    assert!(shop.call(&set("b:1")).starts_with("-NOPERM"));
+    assert!(shop.pipeline(&["MULTI", &set("b:2"), "EXEC"])[2].contains("NOPERM"));
+    assert_eq!(site.redis(&nodes[0], Some("node")).call("DBSIZE"), ":1");
 }

@@ -26,12 +26,7 @@ pub struct Stores {
     environment: &'static [&'static str],
 }
 
-/// Returns true if every store of this run is on the log. Not all tests can pass then.
-pub fn is_run_on_log() -> bool {
-    std::env::var_os("TEST_ON_LOG").is_some()
-}
-
-const ONE_LOG: &str = "--one-log";
+pub const ONE_LOG: &str = "--one-log";
 
 impl Stores {
     /// Starts `size` nodes with these options, and waits until the store is settled.
@@ -68,9 +63,6 @@ impl Stores {
             options: options.iter().map(ToString::to_string).collect(),
             ..self
         };
-        if is_run_on_log() && !options.contains(&ONE_LOG) {
-            stores.options.push(ONE_LOG.into());
-        }
         let port = free_port().to_string();
         stores
             .nodes

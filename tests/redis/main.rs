@@ -42,7 +42,7 @@ use std::io;
 use std::net::TcpStream;
 use std::process::Command;
 
-use common::stores::{is_run_on_log, redis_port as port_of};
+use common::stores::redis_port as port_of;
 use common::{NodeProcess, SOON, skip};
 use resp::Resp;
 
@@ -51,9 +51,6 @@ const REDIS: [&str; 2] = ["--redis", "0"];
 
 /// Starts a cluster of one node with a Redis port.
 fn start(options: &[&str]) -> NodeProcess {
-    if is_run_on_log() {
-        return start_on_log(options);
-    }
     NodeProcess::start("storeserver", &[&REDIS, options, &["--bootstrap"]].concat())
 }
 

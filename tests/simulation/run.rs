@@ -26,6 +26,9 @@ const REAL_TIME: Duration = Duration::from_mins(5);
 /// The same outside the quick run. `.ci/run` gives the simulator a processor only while no other test needs it.
 const LONG_REAL_TIME: Duration = Duration::from_mins(15);
 
+/// The scenarios of the default engine that run a second time on the log, one for each of its features.
+const ALSO_ON_LOG: &str = include_str!("also_on_log.txt");
+
 /// The processors that no run uses. Threads hand over much faster on one than between two.
 static FREE: LazyLock<Mutex<Vec<usize>>> = LazyLock::new(|| {
     let allowed = sched_getaffinity(Pid::this()).unwrap();
@@ -68,10 +71,15 @@ pub fn simulate_timed(seeds: u64, scenario: impl FnOnce()) {
 /// The same for a scenario that takes its cases in turn, by the seed. It must be valid for every seed.
 pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
     // Generic code is compiled again for each of hundreds of scenarios, so it must stay this small.
-    assert_all_pass(run_seeds(
-        seeds::chosen(&test_name(), seeds),
-        Box::new(scenario),
-    ));
+    run_on_engines(seeds, Box::new(scenario));
+}
+
+fn run_on_engines(count: u64, scenario: Scenario<'_>) {
+    let (test, seeds) = (test_name(), seeds::chosen(&test_name(), count));
+    assert_all_pass(run_seeds(seeds.clone(), scenario), "");
+    if ALSO_ON_LOG.lines().any(|name| test.ends_with(name)) {
+        assert_all_pass(run_children(&seeds, true), "SIMULATION_ON_LOG=1 ");
+    }
 }
 
 /// Returns the runs of a scenario, in the order of their seeds.
@@ -79,7 +87,7 @@ pub fn runs(seeds: Range<u64>, scenario: impl FnOnce(u64)) -> Vec<Run> {
     run_seeds(seeds.collect(), Box::new(scenario))
 }
 
-fn assert_all_pass(runs: Vec<Run>) {
+fn assert_all_pass(runs: Vec<Run>, variables: &str) {
     let only = seeds::only();
     let broken: Vec<&Run> = runs.iter().filter(|run| run.is_broken).collect();
     if let Some(told) = broken.first().copied().or(only.and(runs.first())) {
@@ -92,7 +100,7 @@ fn assert_all_pass(runs: Vec<Run>) {
         let (count, test) = (broken.len(), test_name());
         let long = amount("", "LONG_TESTS=1 ");
         panic!(
-            "{count} of {} runs broke a promise; repeat one by {long}SIMULATION_SEED={seed} cargo test --test simulation {test}",
+            "{count} of {} runs broke a promise; repeat one by {variables}{long}SIMULATION_SEED={seed} cargo test --test simulation {test}",
             runs.len()
         );
     }
@@ -104,14 +112,18 @@ fn run_seeds(seeds: Vec<u64>, scenario: Scenario<'_>) -> Vec<Run> {
         let (seed, cpu) = child.split_once(' ').unwrap();
         run_here(seed.parse().unwrap(), cpu.parse().unwrap(), scenario);
     }
+    run_children(&seeds, false)
+}
+
+fn run_children(seeds: &[u64], is_on_log: bool) -> Vec<Run> {
     let test = test_name();
     let parallel = thread::available_parallelism().map_or(1, usize::from);
-    let mut runs = parallel_map(&seeds, parallel, |seed| {
+    let mut runs = parallel_map(seeds, parallel, |seed| {
         let cpu = FREED
             .wait_while(FREE.lock().unwrap(), |free| free.is_empty())
             .unwrap()
             .remove(0);
-        let run = run_child(&test, *seed, cpu);
+        let run = run_child(&test, *seed, cpu, is_on_log);
         FREE.lock().unwrap().push(cpu);
         FREED.notify_one();
         run
@@ -125,7 +137,7 @@ fn test_name() -> String {
     thread::current().name().expect("a test's thread").into()
 }
 
-fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
+fn run_child(test: &str, seed: u64, cpu: usize, is_on_log: bool) -> Run {
     let directory = tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap();
@@ -136,6 +148,7 @@ fn run_child(test: &str, seed: u64, cpu: usize) -> Run {
         .envs(
             env::vars().filter(|(name, _)| name.starts_with("SIMULATION_") || name == "LONG_TESTS"),
         )
+        .envs(is_on_log.then_some(("SIMULATION_ON_LOG", "1")))
         .env(CHILD, format!("{seed} {cpu}"))
         .env("GLIBC_TUNABLES", ALLOCATOR)
         .current_dir(&directory)

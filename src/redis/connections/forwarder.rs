@@ -8,6 +8,7 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::budget::Reservation;
 use crate::base::encoding::{append, decode, take, values};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::redis::commands::definition::{Access, Command};
@@ -66,6 +67,8 @@ pub(super) struct Blocked {
     pub deadline: Option<Instant>,
     /// Set once the command is being cancelled. It ends with this reply unless its result comes first.
     pub ending: Option<Reply>,
+    /// The leader keeps the command, and this node pays for that.
+    pub _memory: Reservation,
 }
 
 /// A read that waits for a frame in the tail.

@@ -37,7 +37,7 @@ const MAX_PUT_BACKS: usize = 3;
 /// The memory that a waiter takes for each key, apart from the copies of the key.
 const KEY_OVERHEAD: usize = 512;
 
-const NO_MEMORY: Reply = Reply::refusal(
+pub(super) const NO_MEMORY: Reply = Reply::refusal(
     Refusal::OutOfSpace,
     "OOM the waiting clients have used up their memory; wait for fewer keys, or see --max-work-memory",
 );
@@ -114,8 +114,8 @@ impl Session {
 
     /// A wait can last for ever, so it must not hold memory for which a push may be waiting. It therefore uses the
     /// subscribers' budget.
-    fn reserve_for_wait(&self, arguments: &[&[u8]]) -> Option<Reservation> {
-        let budget = &self.store().work_memory().subscribers;
+    pub(super) fn reserve_for_wait(&self, arguments: &[&[u8]]) -> Option<Reservation> {
+        let budget = &self.client.service.store.work_memory().subscribers;
         let bytes = arguments
             .iter()
             .map(|word| 4 * word.len() + KEY_OVERHEAD)

@@ -4,7 +4,7 @@ use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Session;
-use super::blocked::{MAX_KEYS, TOO_MANY_KEYS};
+use super::blocked::{MAX_KEYS, NO_MEMORY, TOO_MANY_KEYS};
 use crate::base::refusal::StoreError;
 use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::connections::forwarder::{
@@ -49,12 +49,16 @@ impl Session {
             if wait.keys.len() > MAX_KEYS {
                 return self.refuse(command.name, &TOO_MANY_KEYS);
             }
+            let Some(memory) = self.reserve_for_wait(arguments) else {
+                return self.refuse(command.name, &NO_MEMORY);
+            };
             let (client, forwarder) = (&self.client, of(&mut self.forwarder));
             client.service.blocked.add(client.id, client.waker());
             forwarder.blocked = Some(Blocked {
                 name: command.name,
                 deadline: wait.timeout.and_then(|it| Instant::now().checked_add(it)),
                 ending: None,
+                _memory: memory,
             });
             self.add_step(&Step::Block(call()), Expected::Nothing);
             return Handled::Taken;
