@@ -10,10 +10,9 @@ use super::greeting::Greeting;
 use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Unblocked};
 use super::waiters::{Ticket, Waiter, Waiters};
 use super::watches::Watches;
-use super::workspace::{Source, Workspace};
+use super::workspace::{Reach, Source, Workspace};
 use crate::base::encoding::{append, decode, encode, take, values};
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::definition::Handler;
 use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::Keys;
 use crate::redis::commands::operation::wait::Wait;
@@ -170,9 +169,7 @@ fn keys_to_read(received: &Received) -> Vec<KeyBytes> {
     take::<Sender>(&mut steps).expect("the origin has encoded this request");
     for step in values(steps) {
         match step {
-            Step::Command(call) if call.command().name == "set" && call.arguments().len() == 2 => {
-                ()
-            }
+            Step::Command(call) if call.command().name == "set" && call.arguments().len() == 2 => {}
             Step::Command(call) | Step::Block(call) => keys.extend(call.keys()),
             Step::Exec { calls, .. } => keys.extend(calls.iter().flat_map(Call::keys)),
             Step::Watch { keys: watched, .. } => {
@@ -260,10 +257,9 @@ impl FrameRun<'_> {
         let directory = &self.workspace.service.directory;
         match step {
             Step::Command(call) => {
-                let is_small = matches!(call.command().handler, Handler::Key(..));
                 let reply = self
                     .workspace
-                    .within_room(is_small, |it| command::run(it, &call, sender.resp));
+                    .if_allowed(Reach::of(&call), |it| command::run(it, &call, sender.resp));
                 let reply = reply.unwrap_or_else(|refusal| (refusal, Duration::ZERO));
                 let reply = encoded(&reply, sender.resp, &mut self.scratch);
                 return append(&Answer::Reply(reply), answers);
@@ -271,7 +267,7 @@ impl FrameRun<'_> {
             Step::Exec { is_watching, calls } => {
                 let result = if self.end_watch(client) || !is_watching {
                     self.workspace
-                        .within_room(false, |it| command::exec(it, &calls, sender.resp))
+                        .if_allowed(Reach::Any, |it| command::exec(it, &calls, sender.resp))
                         .flatten()
                 } else {
                     Err(Reply::NilArray)
@@ -281,6 +277,8 @@ impl FrameRun<'_> {
             Step::Watch { is_first, keys } => {
                 if is_first {
                     self.observers.watches.end(client);
+                } else {
+                    self.observers.watches.resume(client);
                 }
                 // A value that has expired already must not break the watch later.
                 self.delete_expired(keys.0.iter().copied());
@@ -379,7 +377,7 @@ impl FrameRun<'_> {
         };
         let (Ok(reply) | Err(reply)) = self
             .workspace
-            .within_room(false, |it| it.run(b"", &operation));
+            .if_allowed(Reach::Any, |it| it.run(b"", &operation));
         if !reply.is_nil() {
             let taken_by = wait.undo.as_ref().map(|_| call.clone());
             return self.unblock(client, sender, reply, taken_by);

@@ -45,7 +45,7 @@ pub(crate) struct Call<'a> {
     pub database: Database,
     #[serde(borrow)]
     pub words: Words<'a>,
-    /// The client's [rights](crate::auth::Principal::warrant), if the command [needs them](crate::redis::commands::definition::Command::warrant_of).
+    /// The client's [rights](crate::auth::Principal::warrant), if the command is a script or about the server.
     #[serde(with = "serde_bytes")]
     pub warrant: &'a [u8],
 }

@@ -25,6 +25,14 @@ impl Watches {
         self.by_key.is_empty()
     }
 
+    /// Prepares for more keys. If an earlier leader has had the client's first ones, the watch is broken.
+    pub fn resume(&mut self, client: ClientId) {
+        let (keys, is_broken) = (Vec::new(), true);
+        self.by_client
+            .entry(client)
+            .or_insert(Watch { keys, is_broken });
+    }
+
     pub fn add(&mut self, client: ClientId, key: &[u8]) {
         let watch = self.by_client.entry(client).or_default();
         watch.keys.push(key.into());

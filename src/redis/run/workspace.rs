@@ -18,6 +18,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use self::room::Counted;
+pub(super) use self::room::Reach;
 use self::undo::Savepoint;
 use super::catalog::TableCatalog;
 use crate::protocol::databases::Database;
@@ -322,7 +323,7 @@ impl<'a> Workspace<'a> {
             }
         }
         if self.flushed != flushed {
-            self.draft().admit_flush();
+            self.draft().admit_flush(flushed);
         }
         self.flushed = flushed;
     }

@@ -76,6 +76,7 @@ pub(crate) fn found(identity: Identity, members: &[VotingMember], offers: &[Offe
         leader: offers.iter().position(|it| it.has_redis).unwrap_or(0),
         cut: 0,
         version: 0,
+        last_gap: 0,
         shares: place(members, replicas).into_iter().map(share).collect(),
         offers: offers.to_vec(),
         absent: Vec::new(),
@@ -130,12 +131,15 @@ impl<'a> Barrier<'a> {
         settle(&mut candidates);
         let (absent, absent_shares) = orphans.absent.into_iter().unzip();
         let versions = candidates.iter().map(|it| it.seal.version);
+        let version = versions.fold(layout.version, Ord::max);
+        let has_gap = cut > layout.cut && !closed.is_empty();
         let layout = Layout {
+            last_gap: if has_gap { version } else { layout.last_gap },
             identity: layout.identity,
             replicas,
             leader: self.choose_leader(&candidates),
             cut,
-            version: versions.fold(layout.version, Ord::max),
+            version,
             offers: candidates.iter().map(|it| it.offer.clone()).collect(),
             shares: candidates.into_iter().map(|it| it.share).collect(),
             absent: absent_shares,

@@ -191,7 +191,7 @@ impl Consensus {
         let reply = self
             .step(|core, now| core.on_request(now, &request, random_bits() as u64))
             .ok_or("consensus is not running on this node")?;
-        // A node that is out of service must not appear to be in service. The core learns of it only with the next tick.
+        // A node that is out of service must not appear to be in service. The core learns of it only at the next tick.
         if reply.is_in_service() && self.node.is_out_of_service() {
             return Err("the called node is out of service".into());
         }

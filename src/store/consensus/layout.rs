@@ -49,6 +49,8 @@ pub struct Layout {
     pub cut: Index,
     /// No frame of an earlier epoch has a higher version.
     pub version: i64,
+    /// The same for the last frame that was made while a range was closed, or 0. Its writes may lack receipts.
+    pub last_gap: i64,
     /// The share of each member.
     pub shares: Vec<Share>,
     pub offers: Vec<Offer>,

@@ -1,7 +1,7 @@
 //! Evicts the least recently used keys of a cache when this node nears its memory limit.
 //!
-//! A member only proposes victims, by the reads that their holders have served. The leader deletes those that have not been
-//! written since.
+//! A member only proposes victims, by the reads that their holders have served. The leader deletes those that have not
+//! been written since.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -33,6 +33,11 @@ pub(crate) fn evict(log: &Log, cache: &CacheKeys) {
         } else {
             PAUSE
         };
+        // An eviction would delete a key that a legacy client has just put.
+        if local.node.has_legacy() {
+            memory.set_can_evict(false);
+            continue;
+        }
         let Some(epoch) = local
             .epoch()
             .filter(|_| memory.is_tight(local.table.usage()))

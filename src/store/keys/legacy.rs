@@ -1,5 +1,6 @@
 //! Has the leader compare this node's keys with their legacy owners, and takes the keys that those hand over.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_bytes::ByteBuf;
@@ -7,7 +8,9 @@ use serde_bytes::ByteBuf;
 use super::Keys;
 use super::request::{Compared, Request};
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::base::refusal::StoreError;
+use crate::hashing::hash_ring::HashRing;
 use crate::protocol::placement::Key;
 use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::store::legacy::ring::{STAMPS, legacy_owner};
@@ -30,43 +33,78 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(20);
 /// The part of a node that deals with legacy nodes.
 pub(crate) struct Legacy {
     keys: Keys,
-    /// When the ring last changed while it had legacy nodes, and whether it has some now.
-    ring: Mutex<(Option<Instant>, bool)>,
+    rings: Mutex<Rings>,
+}
+
+/// A ring, and the legacy nodes on it.
+struct MixedRing {
+    ring: Arc<HashRing<Location>>,
+    legacy: Vec<Location>,
+}
+
+#[derive(Default)]
+struct Rings {
+    present: Option<MixedRing>,
+    /// The rings with legacy nodes that have been replaced within [`HANDOVER_TIME`], and when. The oldest is first.
+    former: Vec<(Instant, MixedRing)>,
+    changes: u64,
 }
 
 impl Legacy {
     pub fn new(keys: Keys) -> Legacy {
         Legacy {
             keys,
-            ring: Mutex::default(),
+            rings: Mutex::default(),
         }
     }
 
     pub fn on_ring_change(&self) {
-        let (has_legacy, mut ring) = (self.keys.0.local.node.has_legacy(), self.ring.lock());
-        if has_legacy || ring.1 {
-            *ring = (Some(Instant::now()), has_legacy);
+        let (node, mut rings) = (&self.keys.0.local.node, self.rings.lock());
+        let (ring, legacy) = (
+            node.ring(),
+            Vec::from_iter(node.legacy_nodes().into_iter().map(|it| it.location)),
+        );
+        let before_join = || MixedRing {
+            ring: Arc::new(ring.without(node.location())),
+            legacy: legacy.clone(),
+        };
+        let before = rings.present.take().unwrap_or_else(before_join);
+        rings.former.retain(|(at, _)| at.elapsed() < HANDOVER_TIME);
+        if !before.legacy.is_empty() {
+            rings.former.push((Instant::now(), before));
         }
+        (rings.present, rings.changes) = (Some(MixedRing { ring, legacy }), rings.changes + 1);
     }
 
     /// Makes a `put` that may come from a legacy node. Returns None if it is an ordinary write.
     pub fn take_put(&self, key: &[u8], value: &[u8]) -> Option<Result<(), StoreError>> {
-        let (local, (changed_at, had_legacy)) = (&self.keys.0.local, *self.ring.lock());
-        // A node hands keys over before it is known as a legacy node, or as having left.
-        let is_unknown = !had_legacy && !local.node.network().contains('/');
-        let age = changed_at
-            .map(|at| at.elapsed())
-            .filter(|age| *age < HANDOVER_TIME);
-        let since = age.map(|age| local.clock() - age.as_millis() as i64);
-        // A legacy node makes up an empty value for each key that it is asked for.
-        if value.is_empty() && (since.is_some() || is_unknown || local.node.has_legacy()) {
+        let (local, age) = (&self.keys.0.local, self.time_since_move(key));
+        // A legacy node makes up an empty value for each key that it is asked for. In a cluster that such nodes have
+        // founded, they hand keys over before they are known.
+        let may_be_made_up =
+            age.is_some() || local.node.has_legacy() || !local.node.network().contains('/');
+        if value.is_empty() && may_be_made_up {
             return Some(Ok(()));
         }
+        let since = local.clock() - age?.as_millis() as i64;
         Some(
             self.keys
-                .call(&Request::Handover(key.into(), value.into(), since?))
+                .call(&Request::Handover(key.into(), value.into(), since))
                 .flatten(),
         )
+    }
+
+    /// Returns how long ago a key has moved away from a legacy node, if that node may still be handing it over.
+    fn time_since_move(&self, key: &[u8]) -> Option<Duration> {
+        let (ring, rings) = (self.keys.0.local.node.ring(), self.rings.lock());
+        let has_moved = |former: &MixedRing| {
+            let owner = former.ring.owner(key);
+            owner.is_some_and(|it| former.legacy.contains(it)) && owner != ring.owner(key)
+        };
+        let moves = rings.former.iter().filter(|(_, former)| has_moved(former));
+        moves
+            .map(|(at, _)| at.elapsed())
+            .find(|age| *age < HANDOVER_TIME)
     }
 
     /// Compares a page now and then, and all pages after a change, until the log stops.
@@ -78,7 +116,7 @@ impl Legacy {
             let Some(epoch) = log.local.epoch().filter(|_| log.local.node.has_legacy()) else {
                 continue;
             };
-            let situation = Some((epoch.id, self.ring.lock().0));
+            let situation = Some((epoch.id, self.rings.lock().changes));
             if swept != situation {
                 (swept, cursor, is_urgent) = (situation, Cursor::default(), true);
             }

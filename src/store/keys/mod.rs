@@ -34,7 +34,7 @@ use crate::protocol::features::Feature;
 use crate::protocol::large::{ContentId, Link};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
-use crate::protocol::transactions::is_record;
+use crate::protocol::transactions::{is_internal, is_record};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 
@@ -173,6 +173,10 @@ impl Keys {
             .check_sizes(write.key.len(), value.len())?;
         if Link::within(value).is_some() {
             return Err(RefusalKind::Invalid.because("the value is a link without a content"));
+        }
+        if is_internal(b"", value) {
+            return Err(RefusalKind::Invalid
+                .because("the value has a header that is reserved for transactions"));
         }
         check_key(write.key)
     }

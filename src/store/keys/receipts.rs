@@ -12,7 +12,7 @@ use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::request::Executed;
 use crate::protocol::transactions::receipt_key;
-use crate::protocol::versions::{Entry, Value};
+use crate::protocol::versions::{Entry, Value, written_at};
 use crate::store::log::Draft;
 
 /// How long a receipt is kept. No attempt runs later than half of this after its origin has got it.
@@ -87,7 +87,9 @@ impl Receipts {
         if let Some((_, receipt)) = self.receipts.iter().find(|(known, _)| *known == place) {
             return Ok(Some(receipt.clone()));
         }
-        if attempt.deadline < draft.local.clock() || (attempt.is_retry && self.key.is_none()) {
+        let gap_age = draft.time - written_at(draft.epoch().layout.last_gap);
+        let may_lack_receipt = self.key.is_none() || gap_age < LIFE.as_millis() as i64;
+        if attempt.deadline < draft.local.clock() || (attempt.is_retry && may_lack_receipt) {
             return Err(RefusalKind::OutcomeUnknown.because(format!(
                 "this attempt cannot be told from an earlier one any more; the write {MAY_HAVE_TAKEN_EFFECT}"
             )));

@@ -241,7 +241,12 @@ fn reused_id() -> StoreError {
 }
 
 fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>, allowance: Allowance) -> Written {
-    if let Some(feature) = write.feature().filter(|_| draft.local.node.has_legacy()) {
+    // A transaction has been checked as a whole.
+    let is_checked = allowance == Allowance::Unlimited;
+    if !is_checked
+        && draft.local.node.has_legacy()
+        && let Some(feature) = write.feature()
+    {
         return Err(feature.refusal());
     }
     let held = get(draft, key)?;
@@ -266,7 +271,7 @@ fn write(draft: &mut Draft<'_>, key: Key<'_>, write: &Write<'_>, allowance: Allo
         Change::KeepTtl(value) => update(Update::KeepTtl, value),
         Change::PutLarge(link, records) => Some(assemble(key, link, records).until(expiry)),
     };
-    if draft.is_limited() && allowance != Allowance::Unlimited {
+    if !is_checked && draft.is_limited() {
         draft.admit(&[growth(key, current.as_ref(), value.as_ref())], allowance)?;
     }
     let version = draft.next_version();
@@ -295,6 +300,8 @@ fn transact_once(
     let Some(attempt) = &attempt else {
         return transact(draft, comparisons, writes);
     };
+    // A transaction does not say whether it is a retry, so it never runs without a receipt.
+    draft.check_open(Key::new(&attempt.receipt_key()))?;
     let mut receipts = Receipts::open(draft, attempt);
     match receipts.find(draft, attempt)? {
         Some(Receipt::Transaction(differing)) => Ok(differing),

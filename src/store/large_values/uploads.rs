@@ -23,12 +23,14 @@ enum Upload {
     Whole(Arc<Content>),
 }
 
+/// Fails if the store has no room for an entry, which holds only a link.
+type CheckRoom = dyn Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync;
+
 type Name = (KeyBytes, ContentId);
 
 /// Shared between threads.
 pub(crate) struct Uploads {
-    /// Fails if the store has no room for an entry, which holds only a link.
-    check_room: Box<dyn Fn(Key<'_>, &Entry) -> Result<(), StoreError> + Send + Sync>,
+    check_room: Box<CheckRoom>,
     max_item: usize,
     /// The uploads with the time of their last call. The lock is held only briefly, and an upload is None while a call
     /// works on it.

@@ -12,8 +12,8 @@
 //! removes the older journals. It does the same when it has copied or dropped ranges, which no journal records.
 //! Reads never come from the disk, so a sorted store would only rewrite each row again.
 //!
-//! With `--sync interval`, frames count as stored once they are written, and are synced within a second. After a restart
-//! such a node is not *sure* of its frames, so the barrier prefers the others.
+//! With `--sync interval`, frames count as stored once they are written, and are synced within a second. After a
+//! restart such a node is not *sure* of its frames, so the barrier prefers the others.
 //!
 //! | part | job |
 //! |---|---|
@@ -103,6 +103,7 @@ impl Disk {
     pub fn open(path: &Path, sync: SyncMode, table: &Table) -> Result<(Disk, Checkpoint), Error> {
         let open = || {
             fs::create_dir_all(path)?;
+            recovery::check_files(path)?;
             let journals = recovery::list_journals(path)?;
             let lock = File::create(path.join(LOCK))?;
             if lock.try_lock().is_err() {
@@ -339,7 +340,7 @@ impl Disk {
 fn replace_journals(path: &Path, local: &Local, header: Header) -> io::Result<()> {
     let first_journal = header.first_journal;
     snapshot::write(path, &local.table, header, || {
-        let until = local.applying();
+        let until = local.last_effect();
         // With `--sync interval`, the table is ahead of the disk.
         for number in recovery::list_journals(path)? {
             sync_data(&File::open(recovery::journal(path, number))?)?;

@@ -95,6 +95,8 @@ pub(crate) struct Local {
     last: AtomicU64,
     applying: AtomicU64,
     applied: AtomicU64,
+    /// Like `applying`, but without the frames that have been skipped.
+    last_effect: AtomicU64,
     /// True if keys have been deleted since the table last gave memory back.
     needs_tidying: AtomicBool,
     /// At most one for each connection. The lock is held only to add or take them.
@@ -130,6 +132,7 @@ impl Local {
             flushed: AtomicU64::new(0),
             last: applied.into(),
             applying: applied.into(),
+            last_effect: applied.into(),
             applied: applied.into(),
             needs_tidying: AtomicBool::new(false),
             waiting: Mutex::default(),
@@ -252,6 +255,7 @@ impl Local {
             self.keep_for_snapshots(epoch, frame);
         }
         self.applying.store(frame.index, Release);
+        self.last_effect.store(frame.index, Release);
         let outcome = frame.apply(
             &self.table,
             epoch.as_ref().map_or(&NO_RANGES, |it| &it.held),
@@ -299,11 +303,17 @@ impl Local {
         self.applying.load(Acquire)
     }
 
+    /// Returns the last frame that has changed held keys. Unlike a skipped frame, it is in a journal.
+    fn last_effect(&self) -> Index {
+        self.last_effect.load(Acquire)
+    }
+
     pub fn expired_values(&self) -> u64 {
         self.expired.load(Relaxed)
     }
 
-    /// Calls `on_applied` when the table has the frame `index` or an epoch has dropped it, or fails at the deadline of a call.
+    /// Calls `on_applied` when the table has the frame `index` or an epoch has dropped it, or fails at the
+    /// deadline of a call.
     pub fn when_applied(&self, index: Index, on_applied: OnApplied) {
         let mut waiting = self.waiting.lock();
         if self.applied() >= index.min(self.last.load(Acquire)) {

@@ -16,9 +16,9 @@ use crate::store::table::Row;
 pub(crate) enum Obstacle {
     /// The read must begin again when this frame has been applied.
     Tail(Index),
-    /// The read must become a request. This node has no lease or does not hold a key, a legacy node owns it, it has
-    /// changed during the read, or a value has expired by this node's clock. Only the leader may say that it has, or a member with a slower
-    /// clock could serve the value afterwards.
+    /// The read must become a request. This node has no lease or does not hold a key, a legacy node owns the key, it
+    /// has changed during the read, or its value has expired by this node's clock. Only the leader may say that it has,
+    /// or a member with a slower clock could serve the value afterwards.
     NeedsLeader,
 }
 

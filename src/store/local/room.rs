@@ -2,8 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Index, Local};
+use super::{Disk, Index, Local};
 use crate::base::refusal::{RefusalKind, StoreError};
+use crate::protocol::limits::MAX_COLLECTION;
 use crate::protocol::placement::Key;
 use crate::protocol::versions::Entry;
 
@@ -17,6 +18,8 @@ pub(crate) struct Room {
     pub can_make_room: bool,
     /// The reason with which writes of values are refused, if the disk is full.
     pub full_disk: Option<String>,
+    /// The MiB that the disk has beyond its reserve, if one request could take them all.
+    pub disk_margin: Option<u64>,
 }
 
 impl Room {
@@ -43,16 +46,22 @@ impl Local {
         self.limits.check_memory(entry.size(), 0)
     }
 
-    pub fn room(&self, full_disk: Option<String>) -> Room {
+    pub fn room(&self, disk: Option<&Disk>) -> Room {
         // A frame that is applied in between counts twice, which errs on the safe side.
         let (applied, memory) = (self.applied(), &self.memory);
         let expires_soon = memory.is_worth_a_wait(self.table.brief_bytes());
+        let margin = disk
+            .map(|it| it.space(self))
+            .map(|(free, reserve)| free.saturating_sub(reserve));
         Room {
             used: memory.counted(self.table.usage()),
             applied,
             limit: memory.limit().map(|_| memory.present_limit()),
             can_make_room: memory.can_evict() || expires_soon,
-            full_disk,
+            full_disk: disk.and_then(|it| it.full(self)),
+            disk_margin: margin
+                .filter(|bytes| *bytes < 2 * MAX_COLLECTION as u64)
+                .map(|bytes| bytes >> 20),
         }
     }
 }

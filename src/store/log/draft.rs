@@ -10,7 +10,7 @@ use super::foreign::Foreign;
 use super::message::{Mail, Note};
 use super::room::{Allowance, Growth, Rooms};
 use crate::base::refusal::StoreError;
-use crate::protocol::databases::DATABASES;
+use crate::protocol::databases::{DATABASES, Database};
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::{Entry, Value, first_version_at, written_at};
@@ -128,6 +128,11 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Returns true if a holder has not answered. The frame will then be dropped.
+    pub(super) fn has_failed(&self) -> bool {
+        self.foreign.has_failed()
+    }
+
     /// Returns the keys that this frame has changed so far, in no order.
     pub(super) fn changed_keys(&self) -> impl Iterator<Item = &[u8]> {
         self.changes.keys()
@@ -164,8 +169,16 @@ impl<'a> Draft<'a> {
     }
 
     /// Counts a flush that is about to be made.
-    pub fn admit_flush(&self) {
-        self.rooms.on_flush();
+    pub fn admit_flush(&self, databases: Databases) {
+        if self.is_limited() {
+            let counts = self.local.count().map(|it| it.keys);
+            let flushed = (0..DATABASES as i64)
+                .filter_map(Database::new)
+                .filter(|it| databases.has(*it))
+                .map(|it| counts[it.number()]);
+            self.rooms
+                .on_flush(flushed.sum::<i64>() as f64 / counts.iter().sum::<i64>().max(1) as f64);
+        }
     }
 
     /// Has the names of all changed keys sent to the origin of a request for a while.

@@ -249,14 +249,13 @@ impl Log {
     }
 
     /// Sends requests to the leader. They share a message. Never blocks.
-    pub fn submit(&self, language: Language, requests: Vec<(Body, Patience<OnReply>)>) {
+    pub fn submit(&self, language: Language, mut requests: Vec<(Body, Patience<OnReply>)>) {
         if let Err(error) = self.local.check_serving() {
-            for (_, patience) in requests {
-                if let Patience::Limited(on_reply) = patience {
-                    reply_alone(on_reply, Err(error.clone()));
-                }
+            let refused =
+                requests.extract_if(.., |(_, patience)| matches!(patience, Patience::Limited(_)));
+            for on_reply in refused.filter_map(|(_, patience)| patience.into_caller()) {
+                reply_alone(on_reply, Err(error.clone()));
             }
-            return;
         }
         let requests = requests.into_iter();
         let requests = requests.map(|(body, patience)| (language, body, patience));

@@ -106,24 +106,19 @@ impl<'a> Executor<'a> {
             |it: &mut Received| matches!(it.request.language, Language::Keys | Language::Upkeep);
         let native = Vec::from_iter(batch.extract_if(.., is_native));
         let (Native { run, keys }, mut has_waiters) = (self.native, false);
-        let mut observe = |executor: &Self| {
-            let changes = executor.tail.back().expect("a frame has just been made");
-            has_waiters |= port.is_some_and(|port| port.observe(&mut changes.keys()));
-        };
         if self.local.node.has_legacy() {
             let of_redis = port
                 .iter()
                 .flat_map(|port| batch.iter().flat_map(|it| port.keys(it)));
-            let named = native.iter().flat_map(keys).chain(of_redis).collect();
-            self.make_frame(|draft, mirror| mirror.before(draft, named), propose)?;
-            observe(self);
-        }
-        if !native.is_empty() {
-            self.make_frame(
-                |draft, mirror| mirror.around(draft, |draft| run(draft, &native)),
+            self.compare(
+                native.iter().flat_map(keys).chain(of_redis).collect(),
                 propose,
             )?;
-            observe(self);
+            has_waiters |= self.tell_changes(port);
+        }
+        if !native.is_empty() {
+            self.run_in_frame(|draft| run(draft, &native), propose)?;
+            has_waiters |= self.tell_changes(port);
         }
         let mut rest = &batch[..];
         while mem::take(&mut has_waiters) || !rest.is_empty() {
@@ -131,9 +126,44 @@ impl<'a> Executor<'a> {
                 Some(port) => port.run(draft, rest),
                 None => refuse(draft, rest),
             };
-            rest = &rest[self.make_frame(|draft, mirror| mirror.around(draft, run), propose)?..];
+            rest = &rest[self.run_in_frame(run, propose)?..];
+        }
+        if self.mirror.take_news() {
+            self.compare(Vec::new(), propose)?;
+            self.tell_changes(port);
         }
         Ok(())
+    }
+
+    /// Tells the Redis port what the last frame has changed. Returns true if it then needs a frame.
+    fn tell_changes(&self, port: Option<&dyn Port>) -> bool {
+        let changes = self.tail.back().expect("a frame has just been made");
+        port.is_some_and(|port| port.observe(&mut changes.keys()))
+    }
+
+    /// Rule 3. Compares keys with their legacy owners, which must see only what has committed.
+    fn compare(&mut self, keys: Vec<KeyBytes>, propose: Propose<'_>) -> Result<(), Dropped> {
+        self.drain()?;
+        self.make_frame(|draft, mirror| mirror.compare(draft, keys), propose)
+    }
+
+    /// Waits until all frames so far have committed.
+    fn drain(&self) -> Result<(), Dropped> {
+        let waited = self.local.wait_until_applied(self.end.0, call_deadline());
+        (waited.is_ok() && !self.foreign.epoch.is_over()).ok_or(Dropped)
+    }
+
+    fn run_in_frame<T>(
+        &mut self,
+        run: impl FnOnce(&mut Draft<'_>) -> T,
+        propose: Propose<'_>,
+    ) -> Result<T, Dropped> {
+        let run = |draft: &mut Draft<'_>, mirror: &mut Mirror| {
+            let result = run(draft);
+            mirror.on_changes(draft);
+            result
+        };
+        self.make_frame(run, propose)
     }
 
     fn make_frame<T>(
@@ -142,8 +172,7 @@ impl<'a> Executor<'a> {
         propose: Propose<'_>,
     ) -> Result<T, Dropped> {
         if self.foreign.is_loan_due() {
-            let drained = self.local.wait_until_applied(self.end.0, call_deadline());
-            drained.map_err(|_| Dropped)?;
+            self.drain()?;
             self.foreign.end_loans();
         }
         self.foreign.trim();

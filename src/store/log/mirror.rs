@@ -1,7 +1,8 @@
 //! `Mirror`: keeps the legacy nodes, which run the Python program of 2009, in step with the log.
 //!
 //! A legacy node is on the ring, so legacy clients look for its share of the keys there. It is no member of the log and
-//! no replica. Only the leader calls it: it *compares* a key before a request uses it, and again after a change.
+//! no replica. Only the leader calls it: it *compares* a key before a request uses it, and again when a change has
+//! committed.
 //!
 //! A hidden *stamp* records which version of a key its legacy owner has confirmed. That tells who has changed the key:
 //!
@@ -9,7 +10,7 @@
 //! |---|---|---|
 //! | names another version or node | any | sends ours, or an empty value for a deletion |
 //! | is current | empty, so it has been lost | sends ours |
-//! | is current, or the key has neither a stamp nor a value | another one, so a legacy client has put it | stores that |
+//! | is current, or missing like the value | another one, which a legacy client has put | stores that |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -53,22 +54,28 @@ const MAX_MISSED: usize = 10_000;
 #[derive(Default)]
 pub(super) struct Mirror {
     missed: BTreeSet<KeyBytes>,
+    has_news: bool,
     failed_at: BTreeMap<Location, Instant>,
 }
 
 impl Mirror {
-    /// Compares the keys that requests are about to use, and those that could not be sent earlier.
-    pub fn before(&mut self, draft: &mut Draft<'_>, keys: Vec<KeyBytes>) {
+    /// Compares the keys that requests are about to use, and those that are still to be sent. All earlier frames must
+    /// have committed.
+    pub fn compare(&mut self, draft: &mut Draft<'_>, keys: Vec<KeyBytes>) {
         let mut missed = mem::take(&mut self.missed);
         missed.extend(keys);
-        self.compare(draft, missed.into_iter());
+        self.visit_owners(draft, missed.into_iter());
     }
 
-    /// Calls `run`, and sends the keys that it has changed.
-    pub fn around<T>(&mut self, draft: &mut Draft<'_>, run: impl FnOnce(&mut Draft<'_>) -> T) -> T {
-        let result = run(draft);
+    /// Returns true if a frame has changed keys since the last call, which must now be compared.
+    pub fn take_news(&mut self) -> bool {
+        mem::take(&mut self.has_news)
+    }
+
+    /// Notes the keys that a frame of requests has changed.
+    pub fn on_changes(&mut self, draft: &mut Draft<'_>) {
         if !draft.local.node.has_legacy() {
-            return result;
+            return;
         }
         let mut changed = Vec::from_iter(draft.changed_keys().map(KeyBytes::from));
         changed.retain(|key| legacy_owner(&draft.local.node, Key::new(key)).is_some());
@@ -79,11 +86,11 @@ impl Mirror {
                 set_stamp(draft, key, Some(Vec::new()));
             }
         }
-        self.compare(draft, changed.into_iter());
-        result
+        self.has_news |= !changed.is_empty();
+        self.missed.extend(changed);
     }
 
-    fn compare(&mut self, draft: &mut Draft<'_>, keys: impl Iterator<Item = KeyBytes>) {
+    fn visit_owners(&mut self, draft: &mut Draft<'_>, keys: impl Iterator<Item = KeyBytes>) {
         let (node, deadline) = (&draft.local.node, Instant::now() + CALLS_TIME);
         let mut by_owner = BTreeMap::<Location, Vec<KeyBytes>>::new();
         for key in keys.filter(|key| draft.check_open(Key::new(key)).is_ok()) {
@@ -153,9 +160,11 @@ impl Visit<'_, '_> {
         Ok(())
     }
 
-    /// A leader without a lease may have old values.
+    /// A leader may have old values without a lease, and none if a holder has not answered.
     fn may_go_on(&self) -> bool {
-        Instant::now() < self.deadline && self.draft.local.has_lease(self.draft.epoch())
+        Instant::now() < self.deadline
+            && self.draft.local.has_lease(self.draft.epoch())
+            && !self.draft.has_failed()
     }
 
     fn send(&mut self, keys: &[Key<'_>]) -> thrift::Result<()> {

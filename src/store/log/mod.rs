@@ -11,7 +11,7 @@
 //! | origin | The member that a request's client is connected to. |
 //! | frame | The outcome of a batch of requests: effects on keys, messages and replies. |
 //! | holder | A member that has every key of a range of the ring. |
-//! | slice | A member's part of a frame: the effects on its ranges, and the messages and replies that are meant for it. |
+//! | slice | A member's part of a frame: the effects on its ranges, and its messages and replies. |
 //! | tail | The frames that a member has, but does not know to be committed. |
 //! | epoch | The time of one configuration, which names the members and the leader. |
 //! | cut | The last frame that a new epoch keeps. The frames after it are dropped. |
@@ -35,12 +35,13 @@
 //!    flight, and they are stored in order.
 //! 3. **Nothing uncommitted is visible.** Tables hold only committed frames. Every reply that the leader computes
 //!    travels in a frame, even an error or a read, because it may depend on the tail.
-//! 4. **A holder with a lease answers a read by itself,** once it has applied the frames that touch the keys and that were in its
-//!    tail when the read arrived. [`local`](super::local) does that.
+//! 4. **A holder with a lease answers a read by itself,** once it has applied the frames that touch the keys and that
+//!    were in its tail when the read arrived. [`local`](super::local) does that.
 //! 5. **Every change is one barrier,** whether a node has died, joined, left or finished a copy, or the whole cluster
 //!    restarts. Each member *seals*: it takes no more frames, and reports its last one. The
-//!    [consensus](super::consensus) chooses the next members with the cut, which is the smallest last frame of those that
-//!    stay. They commit their frames up to the cut, and drop the others. A removed member's lease has run out by then.
+//!    [consensus](super::consensus) chooses the next members with the cut, which is the smallest last frame of the
+//!    members that stay. They commit their frames up to the cut, and drop the others. A removed member's lease has run
+//!    out by then.
 //! 6. **An origin that stays knows the fate of each request.** It has happened if a frame up to the cut has its reply.
 //!    Otherwise the origin sends it again, to the next leader. An origin that was removed cannot tell.
 //! 7. **No write is acknowledged or read from one disk,** once a cluster has had three. If one holder of a range stays,

@@ -18,9 +18,6 @@ const TIGHT: i64 = 32 << 20;
 /// The reserve for deliveries is the memory limit divided by this number.
 const RESERVE_DIVISOR: i64 = 32;
 
-/// What a flush frees, until the members have reported it.
-const UNKNOWN_SHRINKAGE: i64 = 1 << 50;
-
 /// The most frames whose growth is remembered. A member reports long before that.
 const MAX_FRAMES: usize = 64;
 
@@ -82,7 +79,7 @@ impl Rooms {
     pub fn are_limited(&self) -> bool {
         self.reports
             .iter()
-            .any(|it| it.limit.is_some() || it.full_disk.is_some())
+            .any(|it| it.limit.is_some() || it.disk_margin.is_some())
     }
 
     pub fn are_tight(&self) -> bool {
@@ -95,8 +92,10 @@ impl Rooms {
         self.reports.iter().enumerate().any(is_tight)
     }
 
-    pub fn on_flush(&self) {
-        self.take(|_| -UNKNOWN_SHRINKAGE);
+    /// Assumes that a flush frees this part of each member's memory, until the members have reported it.
+    pub fn on_flush(&self, part: f64) {
+        let used = Vec::from_iter((0..self.reports.len()).map(|seat| self.used(seat).max(0)));
+        self.take(|seat| -(used[seat] as f64 * part) as i64);
     }
 
     /// Counts the changes of one request, unless they do not fit. What takes no more memory always does.
@@ -126,6 +125,15 @@ impl Rooms {
                 growth_at(seat).max(0) as usize,
                 self.used(seat).max(0) as usize,
             );
+            // The journal and the next snapshot each take a copy. The reserve covers small values.
+            if room
+                .disk_margin
+                .is_some_and(|mib| 2 * growth as u64 > (mib << 20) + TIGHT as u64)
+            {
+                return Err(RefusalKind::OutOfSpace.because(format!(
+                    "the disk of a replica has no room for {growth} bytes"
+                )));
+            }
             // A huge value is not worth most of a cache.
             let Some(limit) = room
                 .limit
@@ -153,7 +161,7 @@ impl Rooms {
     fn take(&self, bytes: impl Fn(Seat) -> i64) {
         if let Some((_, taken)) = self.frames.borrow_mut().back_mut() {
             for (seat, total) in taken.iter_mut().enumerate() {
-                *total = (*total + bytes(seat)).max(-UNKNOWN_SHRINKAGE);
+                *total += bytes(seat);
             }
         }
     }

@@ -226,15 +226,13 @@ impl StoreSyncHandler for LogStore {
                 self.write_one(Write::plain(&key, Change::Put(&value)))
                     .map(drop)
             };
-            match self.legacy.take_put(&key, &value).unwrap_or_else(write) {
-                Err(e)
-                    if e.kind() == RefusalKind::Unavailable
-                        && Instant::now() < deadline
-                        && !self.log.stopped.wait_for(PUT_RETRY) =>
-                {
-                    ()
-                }
-                result => return Ok(result.map_err(String::from)?),
+            let result = self.legacy.take_put(&key, &value).unwrap_or_else(write);
+            let may_work_later = result
+                .as_ref()
+                .is_err_and(|e| e.kind() == RefusalKind::Unavailable);
+            if !may_work_later || Instant::now() >= deadline || self.log.stopped.wait_for(PUT_RETRY)
+            {
+                return Ok(result.map_err(String::from)?);
             }
         }
     }

@@ -337,3 +337,61 @@ fn an_increment_that_is_retried_on_the_log_counts_once_although_all_nodes_have_r
         assert_eq!((increment(4), call(3, "GET n")), (first, "\"6".into()));
     });
 }
+
+#[test]
+fn a_watch_from_before_a_barrier_is_not_healed_by_a_later_one() {
+    simulate(2, || {
+        let (mut cluster, stream) = (members(2, ""), connect(2));
+        let mut redis = Resp::new(&stream);
+        assert_eq!(redis.call("WATCH a"), "+OK");
+        cluster.start(3);
+        cluster.settle();
+        assert_eq!(call(1, "SET a changed"), "+OK");
+        assert_eq!(
+            redis.pipeline(&["WATCH b", "MULTI", "SET a mine", "EXEC"])[3],
+            "*-1"
+        );
+    });
+}
+
+#[test]
+fn a_flush_of_another_database_makes_no_room_on_the_log() {
+    simulate(1, || {
+        let (_cluster, stream) = (members(2, "--max-memory 20000"), connect(2));
+        let mut redis = Resp::new(&stream);
+        let write = |key| format!("SET {key} {}", "x".repeat(1_000));
+        let replies = (0..40).map(|key| {
+            redis
+                .pipeline(&["SELECT 1", "FLUSHDB", "SELECT 0", &write(key)])
+                .remove(3)
+        });
+        assert!((15..20).contains(&replies.filter(|reply| reply == "+OK").count()));
+        assert_eq!(redis.pipeline(&["FLUSHALL", &write(0)]), ["+OK"; 2]);
+    });
+}
+
+#[test]
+fn the_log_with_interval_syncs_loses_nothing_when_its_processes_are_killed() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = members([3, 5][seed as usize % 2], "--data --sync interval");
+        let hosts = cluster.running();
+        let write = |value| {
+            (0..20).for_each(|key| assert_eq!(call(1, &format!("SET {key} {value}")), "+OK"))
+        };
+        let check = |value| {
+            (0..20).for_each(|key| assert_eq!(call(2, &format!("GET {key}")), format!("\"{value}")))
+        };
+        write("killed");
+        hosts.iter().for_each(|host| cluster.kill(*host));
+        hosts.iter().for_each(|host| cluster.start(*host));
+        cluster.settle();
+        check("killed");
+        // A power cut may lose only the last second.
+        write("synced");
+        sleep(ms(1_500));
+        (0..20).for_each(|_| assert!(call(1, "INCR late").starts_with(':')));
+        cluster.black_out();
+        check("synced");
+        assert!(call(3, "INCR late").starts_with(':'));
+    });
+}

@@ -1,9 +1,13 @@
-//! Undoes the requests whose changes do not fit into the memory or onto the disks of their replicas.
+//! Undoes the requests whose changes do not fit into the memory or onto the disks of their replicas, or that a legacy
+//! node rules out.
 
 use super::{Slot, Workspace};
 use crate::protocol::collections::Kind;
 use crate::protocol::collections::stream::Stream;
+use crate::protocol::features::Feature;
+use crate::redis::commands::definition::Handler;
 use crate::redis::commands::key_state::{KeyState, Undo};
+use crate::redis::run::steps::Call;
 use crate::redis::wire::reply::Reply;
 use crate::store::log::{Allowance, Growth};
 use crate::store::table::OVERHEAD;
@@ -32,21 +36,60 @@ impl Counted {
     }
 }
 
+/// What a request can change.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::redis::run) enum Reach {
+    /// It stores one string or deletes keys, whatever they hold. Legacy nodes can do no more.
+    Plain,
+    OneKey,
+    Any,
+}
+
+impl Reach {
+    pub fn of(call: &Call<'_>) -> Reach {
+        match (call.command().name, call.arguments().len()) {
+            ("set", 2) | ("del" | "unlink", 1) | ("flushdb" | "flushall", _) => Reach::Plain,
+            _ if matches!(call.command().handler, Handler::Key(..)) => Reach::OneKey,
+            _ => Reach::Any,
+        }
+    }
+}
+
 impl Workspace<'_> {
-    /// Calls `run`, and undoes it if its changes do not fit. `is_small` says that it changes at most one key.
-    pub fn within_room<T>(
+    /// Calls `run`, and undoes it if its changes are not allowed.
+    pub fn if_allowed<T>(
         &mut self,
-        is_small: bool,
+        reach: Reach,
         run: impl FnOnce(&mut Self) -> T,
     ) -> Result<T, Reply> {
+        let may_not_fit = self.is_limited && (reach == Reach::Any || self.draft().is_tight());
+        let must_only_read = reach != Reach::Plain && self.local.node.has_legacy();
         // A savepoint may cost a copy of the key.
-        if !self.is_limited || (is_small && !self.draft().is_tight()) {
+        if !may_not_fit && !must_only_read {
             return Ok(run(self));
         }
         self.atomically(Undo::Rare, |workspace| {
             let result = run(workspace);
+            if must_only_read && let Some(feature) = workspace.feature_in_use() {
+                return Err(feature.refusal().into());
+            }
             workspace.admit(true).map(|()| result)
         })
+    }
+
+    /// Names what the present request has done, if it has changed a key.
+    fn feature_in_use(&self) -> Option<Feature> {
+        let states = self
+            .undo_log
+            .iter()
+            .map(|(position, ..)| &self.slots[*position].state);
+        match Vec::from_iter(states.filter(|it| it.is_changed))[..] {
+            [] => None,
+            [state] if state.kind().is_some() => Some(Feature::Collections),
+            [state] if state.expiry.date(state.now).is_some() => Some(Feature::Expiry),
+            [_] => Some(Feature::Conditions),
+            _ => Some(Feature::Transactions),
+        }
     }
 
     /// Counts what the present request has changed so far.

@@ -28,19 +28,29 @@ pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
     directory.join(format!("{JOURNAL}{number}"))
 }
 
-/// Returns the numbers of the journals, in order. Fails if the directory has a file that does not belong there.
-pub(super) fn list_journals(directory: &Path) -> io::Result<Vec<u64>> {
-    let mut numbers = Vec::new();
+/// Fails if the directory has a file that does not belong there.
+pub(super) fn check_files(directory: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         let name = file?.file_name().display().to_string();
-        if let Some(Ok(number)) = name.strip_prefix(JOURNAL).map(str::parse) {
-            numbers.push(number);
-        } else if !OTHER_FILES.contains(&&*name) {
+        if number_of(&name).is_none() && !OTHER_FILES.contains(&&*name) {
             return Err(io::Error::other(format!("{name} is not a file of the log")));
         }
     }
+    Ok(())
+}
+
+/// Returns the numbers of the journals, in order.
+pub(super) fn list_journals(directory: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = Vec::new();
+    for file in fs::read_dir(directory)? {
+        numbers.extend(file?.file_name().to_str().and_then(number_of));
+    }
     numbers.sort_unstable();
     Ok(numbers)
+}
+
+fn number_of(name: &str) -> Option<u64> {
+    name.strip_prefix(JOURNAL)?.parse().ok()
 }
 
 /// Puts the committed frames of a directory into `table`. Also returns the bytes of the journals that it has read.

@@ -135,7 +135,7 @@ impl<C> Origin<C> {
 }
 
 impl<C> Patience<C> {
-    fn into_caller(self) -> Option<C> {
+    pub fn into_caller(self) -> Option<C> {
         match self {
             Patience::Limited(caller) => Some(caller),
             Patience::Unlimited => None,

@@ -34,9 +34,7 @@ impl Log {
     pub(super) fn update_room(&self, state: &mut State) -> Option<Arc<Link>> {
         let epoch = state.epoch.as_ref()?;
         let (seat, leader) = (epoch.seat?, epoch.layout.leader);
-        let mut room = self
-            .local
-            .room(self.disk.as_ref().and_then(|it| it.full(&self.local)));
+        let mut room = self.local.room(self.disk.as_ref());
         if room.limit.is_none() {
             (room.used, room.applied) = (0, Index::MAX);
         }

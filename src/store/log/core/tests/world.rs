@@ -28,7 +28,7 @@ fn points(write: u8, run: u32) -> [u32; 2] {
 #[derive(Clone)]
 enum Job {
     Record(Record),
-    Checkpoint(Checkpoint, Table),
+    Checkpoint(Box<Checkpoint>, Table),
 }
 
 #[derive(Clone, Default)]
@@ -40,7 +40,7 @@ struct Disk {
 impl Disk {
     fn sync(&mut self, job: Job) {
         match job {
-            Job::Checkpoint(end, table) => *self = Disk { table, end },
+            Job::Checkpoint(end, table) => *self = Disk { table, end: *end },
             Job::Record(Record::Interval) => unreachable!("only a real disk writes it"),
             Job::Record(Record::Commit(index)) => self.commit_until(index),
             Job::Record(Record::Frame { frame, committed }) => {
@@ -503,7 +503,7 @@ impl World {
                 }
                 Output::Checkpoint(end) => node
                     .unsynced
-                    .push_back(Job::Checkpoint(end, node.table.clone())),
+                    .push_back(Job::Checkpoint(end.into(), node.table.clone())),
                 Output::Commit(committed) => {
                     node.table.extend(committed.slice.frame.points());
                     self.seen.extend(committed.slice.frame.points());
