@@ -206,6 +206,18 @@ impl Members {
                 "epoch {} of the log begins after frame {}, led by {leader}",
                 configuration.id.epoch, layout.cut
             );
+            if !configuration.absent.is_empty() {
+                let names = Vec::from_iter(
+                    configuration
+                        .absent
+                        .iter()
+                        .map(|it| it.node.location.name()),
+                )
+                .join(", ");
+                warn!(
+                    "all replicas of some keys may be unreachable; they are refused until one of {names} returns"
+                );
+            }
         }
     }
 }

@@ -121,7 +121,14 @@ impl Keys {
     /// Makes writes in their order. Each succeeds or fails by itself.
     pub fn write(&self, writes: Vec<Write<'_>>) -> Result<Vec<Written>, StoreError> {
         self.check(&writes)?;
-        self.call(&Request::Write(writes))
+        let results = self.call(&Request::Write(writes));
+        if self.0.local.node.has_legacy() {
+            // The leader sends the values to their legacy owners before it takes another request.
+            _ = self
+                .0
+                .call(Language::Keys, Request::Compare(Vec::new()).body());
+        }
+        results
     }
 
     /// Begins a write, and never blocks. `on_done` may run on any thread, and must not block either.

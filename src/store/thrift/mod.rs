@@ -236,7 +236,8 @@ impl LogStore {
         defer: &mut dyn FnMut() -> Option<Responder>,
     ) -> Option<usize> {
         let (sequence, (key, value), rest) = split_write(call)?;
-        may_write(key)?;
+        // Beside legacy nodes, a write takes a second request.
+        may_write(key).filter(|()| !self.node.has_legacy())?;
         let (write, responder) = (Write::plain(key, Change::Put(value)), defer()?);
         self.keys.start_write(write, move |written| {
             let version = written.as_ref().map(|done| done.outcome.version);

@@ -136,8 +136,10 @@ fn a_watch_or_a_subscription_that_the_log_has_given_up_leaves_nothing_behind() {
         let (cluster, pooled) = (three_members(""), connect(2));
         cluster.split(&[2], Link::Drops);
         let mut redis = Resp::new(&pooled);
-        assert!(redis.call("WATCH k").starts_with('-'));
-        assert!(Resp::new(&connect(2)).try_call("SUBSCRIBE news").is_err());
+        together(2, |number| match number {
+            0 => assert!(Resp::new(&pooled).call("WATCH k").starts_with('-')),
+            _ => assert!(Resp::new(&connect(2)).try_call("SUBSCRIBE news").is_err()),
+        });
         cluster.heal();
         cluster.settle();
         assert_eq!(redis.pipeline(&["MULTI", "INCR n", "EXEC"])[2], "[:1]");
