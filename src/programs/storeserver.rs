@@ -364,8 +364,10 @@ fn run_on_log(
     }
     let is_returning = stored.network().is_some();
     // A variable that happens to be exported must not lead a backup into the production cluster.
-    let ignores_peers = (options.restore_as.is_some() || stored.origin() != Origin::Original)
-        && !options.node.names_peers();
+    let is_refounding = is_forced && stored.has_lost_votes();
+    let ignores_peers = is_refounding
+        || (options.restore_as.is_some() || stored.origin() != Origin::Original)
+            && !options.node.names_peers();
     if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
         bind.network = Some(id.to_owned());
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use log::debug;
+use log::{debug, warn};
 
 use super::client_reads::lister::Lister;
 use super::consensus::layout::Offer;
@@ -82,17 +82,33 @@ impl LogStore {
     pub fn new(node: Node, settings: Settings, mut stored: Stored) -> LogStore {
         node.require_proof();
         node.set_protocol(PROTOCOL);
-        let is_returning = stored.network().is_some() || stored.end.standing.epoch.is_some();
+        let is_refounding = settings.is_forced && stored.has_lost_votes();
+        if is_refounding {
+            warn!(
+                "this node founds a new store with the keys of its data directory (see --force-bootstrap)"
+            );
+            stored.detach();
+            node.resume_time(written_at(stored.end.version), stored.record.skew);
+        }
+        let is_returning = stored.network().is_some() || stored.has_lost_votes();
+        let founders = match (is_returning, is_refounding) {
+            (true, _) => 0,
+            (false, true) => 1,
+            (false, false) => settings.founders,
+        };
         if is_returning {
             node.set_returning();
             node.resume_time(written_at(stored.end.version), stored.record.skew);
-        } else if settings.founders > 1 {
+        } else if founders > 1 {
             node.defer_founding();
         }
         if let Some(list) = stored.record.trust.as_deref() {
             node.trust().adopt(list.clone(), &list.origin);
         }
-        let claim = stored.claim(&node);
+        let (claim, history) = (
+            stored.claim(&node),
+            (stored.record.restored_in, stored.has_lost_votes()),
+        );
         let (agreement, (disk, promises)) = (Arc::new(Agreement::for_log()), stored.files.unzip());
         let table = (stored.table, stored.end.committed);
         let local = Local::new(node.clone(), agreement.clone(), settings.limits, table);
@@ -113,7 +129,7 @@ impl LogStore {
             log.clone(),
             agreement.clone(),
             settings.cluster_size,
-            stored.record.restored_in,
+            history,
         );
         let consensus = Consensus::new(
             node.clone(),
@@ -153,7 +169,7 @@ impl LogStore {
             received: Arc::default(),
             max_collection,
             work_memory: Arc::new(settings.work_memory),
-            founders: if is_returning { 0 } else { settings.founders },
+            founders,
         }
     }
 

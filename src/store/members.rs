@@ -37,6 +37,8 @@ pub(crate) enum Wait {
         met: usize,
         needed: usize,
     },
+    /// The directory has keys, but does not say who the members are.
+    Votes,
     /// A majority needs some of these voters.
     Majority(Vec<Location>),
     /// These nodes may have the only copies of the last writes.
@@ -52,6 +54,12 @@ impl fmt::Display for Wait {
                     "this node belongs to a second store, which was founded while the first one was out of reach, and \
                      has stopped serving; save its keys with storedump --local, stop it, move its data directory \
                      aside if it has one, and start it with -h and a member of the first store",
+                );
+            }
+            Wait::Votes => {
+                return f.write_str(
+                    "the data directory has lost its file promises; start this node with -h and a member (if no member \
+                     is left, start the one with the latest keys with --force-bootstrap)",
                 );
             }
             Wait::Founders { met, needed } => {
@@ -94,6 +102,7 @@ pub(crate) struct Members {
     pub cluster_size: usize,
     /// The epoch in which the directory was taken out of its cluster, if it was.
     restored_in: Option<u64>,
+    has_lost_votes: bool,
     /// The lock is held only to read or change the fields, and to publish the wait.
     state: Mutex<State>,
 }
@@ -104,7 +113,7 @@ impl Members {
         log: Arc<Log>,
         agreement: Arc<Agreement>,
         cluster_size: usize,
-        restored_in: Option<u64>,
+        (restored_in, has_lost_votes): (Option<u64>, bool),
     ) -> Arc<Members> {
         let state = Mutex::default();
         Arc::new(Members {
@@ -113,6 +122,7 @@ impl Members {
             agreement,
             cluster_size,
             restored_in,
+            has_lost_votes,
             state,
         })
     }
@@ -141,6 +151,9 @@ impl Members {
             return Some(Wait::SecondStore);
         }
         let Some(status) = self.agreement.lease_status() else {
+            if self.has_lost_votes {
+                return Some(Wait::Votes);
+            }
             let (met, needed) = (self.node.ring().len(), self.state.lock().founders?);
             return (met < needed).then_some(Wait::Founders { met, needed });
         };

@@ -39,13 +39,16 @@ impl Stored {
             NodeRecord::read(path)?,
             Some((disk, PromiseFile::open(path)?)),
         );
-        let stored = Stored {
+        let mut stored = Stored {
             table,
             end,
             record,
             files,
             path: path.into(),
         };
+        if stored.was_detached() {
+            stored.detach();
+        }
         if let Some(network) = stored.network() {
             let (keys, took) = (
                 counted(stored.table.keys(), "key"),
@@ -63,6 +66,30 @@ impl Stored {
     pub fn network(&self) -> Option<&str> {
         let (network, configuration) = self.files.as_ref()?.1.cluster()?;
         (!configuration.is_dormant()).then_some(network)
+    }
+
+    /// Returns true if the directory has been in a store, but lacks the file that names its members.
+    pub fn has_lost_votes(&self) -> bool {
+        self.network().is_none() && self.end.standing.epoch.is_some()
+    }
+
+    /// Lets a new store begin with this table.
+    pub fn detach(&mut self) {
+        self.end.standing.epoch = None;
+    }
+
+    /// Returns true if a crash has come between the vote for such a store and its first epoch.
+    fn was_detached(&self) -> bool {
+        let cluster = self
+            .files
+            .as_ref()
+            .and_then(|(_, promises)| promises.cluster());
+        let first = cluster
+            .and_then(|(_, it)| it.layout.as_ref())
+            .filter(|it| it.shares[0].needs.is_none());
+        first
+            .zip(self.end.standing.epoch)
+            .is_some_and(|(first, (own, _))| first.identity != own)
     }
 
     pub fn origin(&self) -> Origin {

@@ -148,7 +148,7 @@ impl Cluster {
             ""
         };
         let mut line = format!("storeserver --bind {address} -p 9900 {trust} {options} {more}");
-        if std::env::var_os("SIMULATION_ON_LOG").is_some() && !line.contains(ONE_LOG) {
+        if *crate::seeds::ALL_ON_LOG && !line.contains(ONE_LOG) {
             line = format!("{line} {ONE_LOG}");
         }
         info!("starts .{host}: {line}");

@@ -13,6 +13,7 @@ use thrifty_p2p::rpc::dialer::Dialer;
 use crate::cluster::{Cluster, client, location};
 use crate::judge::{Judge, value_of};
 use crate::kernel::{self, Host, Link, Trap, below, eventually, ms, wait_for_call};
+use crate::seeds::ALL_ON_LOG;
 
 /// The host of the calls that run in the background.
 pub const CLIENT: Host = 100;
@@ -57,7 +58,11 @@ pub fn next_call(method: &'static str) -> (Host, Host) {
 impl Scene {
     /// A settled network of N nodes, and their hosts from the key's primary on.
     pub fn of<const N: usize>(options: &str) -> (Scene, [Host; N]) {
-        let key = format!("key{}", below(1_000));
+        // On the log, the first host leads, and so does a primary's job.
+        let mut keys = (below(1_000)..).map(|number| format!("key{number}"));
+        let key = keys
+            .find(|key| !*ALL_ON_LOG || owners::<N>(key)[0] == 1)
+            .unwrap();
         Scene::new(Cluster::of(N as Host, options), key)
     }
 

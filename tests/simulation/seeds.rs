@@ -9,12 +9,17 @@
 //! | `SIMULATION_FIRST`, `SIMULATION_TIMES` | all | that multiple of its usual number, from that seed on |
 
 use std::env;
+use std::sync::LazyLock;
 
 use crate::long::is_long_run;
 
 /// The long tests add this to the last seed of each scenario, to expose a scenario that needs small seeds. The seed
 /// still chooses the same case, because the number is a multiple of 96 and of everything up to 16.
 const FAR: u64 = 1_441_440;
+
+/// Whether every node of this run is on the log.
+pub static ALL_ON_LOG: LazyLock<bool> =
+    LazyLock::new(|| env::var_os("SIMULATION_ON_LOG").is_some());
 
 /// Ends a long scenario here in a plain `cargo test`.
 macro_rules! long_test {

@@ -60,13 +60,23 @@ struct Orphans {
     given_up: Ranges,
 }
 
-/// Returns the layout of a new store.
-pub(crate) fn found(identity: Identity, members: &[VotingMember], offers: &[Offer]) -> Layout {
+/// Returns the layout of a new store. It begins with the table of its proposer, which is empty unless that node
+/// has lost its votes and founds the store alone.
+pub(crate) fn found(
+    identity: Identity,
+    members: &[VotingMember],
+    offers: &[Offer],
+    table: &Seal,
+) -> Layout {
     let replicas = offers.iter().find_map(|offer| offer.replicas);
     let replicas = replicas.unwrap_or(DEFAULT_REPLICAS);
     let share = |wanted: Ranges| Share {
         held: wanted.clone(),
-        emptied: wanted.clone(),
+        emptied: if table.last == 0 {
+            wanted.clone()
+        } else {
+            Ranges::NONE
+        },
         wanted,
         needs: None,
     };
@@ -74,8 +84,8 @@ pub(crate) fn found(identity: Identity, members: &[VotingMember], offers: &[Offe
         identity,
         replicas,
         leader: offers.iter().position(|it| it.has_redis).unwrap_or(0),
-        cut: 0,
-        version: 0,
+        cut: table.last,
+        version: table.version,
         last_gap: 0,
         shares: place(members, replicas).into_iter().map(share).collect(),
         offers: offers.to_vec(),

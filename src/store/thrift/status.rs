@@ -98,7 +98,8 @@ impl LogStore {
         match &wait {
             Some(Wait::Majority(voters)) => silent.extend(voters.iter().cloned()),
             Some(Wait::Holders(holders)) => missing = holders,
-            Some(Wait::OutOfService | Wait::SecondStore | Wait::Founders { .. }) | None => (),
+            Some(Wait::OutOfService | Wait::SecondStore | Wait::Votes | Wait::Founders { .. })
+            | None => (),
         }
         silent.retain(|member| !faults.contains_key(member));
         let ages = ages.iter().filter(|(member, _)| silent.contains(member));

@@ -14,6 +14,7 @@ use thrifty_p2p::testing::sys::simulated::kernel::SocketId;
 
 use super::interface::{Direction, Interface, NetworkFault, Role};
 use super::scheduler::{Host, ProcessId, Scheduler, Timer, Wait};
+use crate::seeds::ALL_ON_LOG;
 
 /// The pauses before a lost packet is sent again, the first and the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
@@ -106,13 +107,31 @@ pub struct Network {
     listeners: BTreeMap<SocketAddr, SocketId>,
 }
 
-/// Whether these bytes begin a call of `method` in Thrift's binary protocol. A store on the log pulls with `ask`.
+/// Whether these bytes begin a call of `method` in Thrift's binary protocol, or do its job on the log.
 pub fn is_call_of(method: &str, bytes: &[u8]) -> bool {
-    let [0x80, 1, 0, 1, 0, 0, 0, length, rest @ ..] = bytes else {
-        return false;
+    if let [0x80, 1, 0, 1, 0, 0, 0, length, rest @ ..] = bytes {
+        let called = rest.get(..usize::from(*length));
+        return called == Some(method.as_bytes()) || (method == "pull" && called == Some(b"ask"));
+    }
+    // These are the positions of `Requests` and `Append` among the messages of a link.
+    let wanted = match method {
+        "write_as_primary" | "update_as_primary" => 2,
+        "replicate" => 3,
+        _ => return false,
     };
-    let called = rest.get(..usize::from(*length));
-    called == Some(method.as_bytes()) || (method == "pull" && called == Some(b"ask"))
+    let mut rest = bytes;
+    while let Some((length, [kind, ..])) = rest.split_first_chunk::<8>()
+        && length[4..] == [0; 4]
+        && *ALL_ON_LOG
+    {
+        if *kind == wanted {
+            return true;
+        }
+        rest = rest
+            .get(8 + u64::from_le_bytes(*length) as usize..)
+            .unwrap_or_default();
+    }
+    false
 }
 
 impl Socket {

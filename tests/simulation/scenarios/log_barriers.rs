@@ -395,3 +395,28 @@ fn the_log_with_interval_syncs_loses_nothing_when_its_processes_are_killed() {
         assert!(call(3, "INCR late").starts_with(':'));
     });
 }
+
+#[test]
+fn a_log_whose_votes_are_all_lost_waits_until_one_table_is_chosen() {
+    simulate(3, || {
+        let mut cluster = members(3, "--data");
+        assert_eq!(call(1, "MSET a 1 b 2"), "+OK");
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        (1..=3).for_each(|host| cluster.forget_votes(host));
+        cluster.start_with(2, "");
+        sleep(ms(4_000));
+        assert!(call(2, "GET a").contains("--force-bootstrap"));
+        for _ in 0..2 {
+            cluster.cut_power(2);
+            cluster.start_with(2, "--force-bootstrap");
+            sleep(up_to(any(&[10, 4_000])));
+        }
+        cluster.settle();
+        assert_eq!(
+            Resp::new(&connect(2)).pipeline(&["INCR a", "GET b"]),
+            [":2", "\"2"]
+        );
+        cluster.black_out();
+        assert_eq!(call(2, "GET a"), "\"2");
+    });
+}

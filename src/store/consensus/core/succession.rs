@@ -33,9 +33,17 @@ impl Core {
             members.push(report.sender.clone());
             offers.push(claim.offer.clone());
         }
+        let Stage::Sealed(table) = &self.claim.as_ref()?.stage else {
+            return None;
+        };
         let mut first = plan.with_members(members)?;
         let identity = Identity::from(self.me.voter) << 64 | Identity::from(random);
-        first.layout = Some(Arc::new(barrier::found(identity, &first.members, &offers)));
+        first.layout = Some(Arc::new(barrier::found(
+            identity,
+            &first.members,
+            &offers,
+            table,
+        )));
         Some(first)
     }
 

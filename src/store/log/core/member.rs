@@ -187,8 +187,11 @@ impl<C> Member<C> {
     ///
     /// That is all of the share, unless the directory is not the one that the share was made for, such as a backup.
     fn honor(&self, share: &Share) -> (Index, Ranges) {
-        let (Some(needs), Some(own)) = (share.needs, self.position()) else {
-            return (self.committed, share.emptied.clone());
+        let (needs, own) = match (share.needs, self.position()) {
+            (Some(needs), Some(own)) => (needs, own),
+            // This node is a founder.
+            (None, None) => return (self.last(), share.held.clone()),
+            _ => return (self.committed, share.emptied.clone()),
         };
         if own.epoch == needs.epoch && (self.committed..=self.last()).contains(&needs.index) {
             (needs.index, share.held.clone())

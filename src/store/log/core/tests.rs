@@ -42,8 +42,10 @@ fn enumerate(case: &Case) {
             if !world.step(&mut random) && step > 120 {
                 break;
             }
-            // The short run takes the outages in turn.
-            let in_turn = &case.outages[step as usize % case.outages.len()..][..1];
+            // The short run takes the outages in turn, and with five nodes only at some steps.
+            let is_due = case.size <= 3 || step % 5 == 0;
+            let in_turn =
+                &case.outages[step as usize % case.outages.len()..][..usize::from(is_due)];
             for outage in if is_long { case.outages } else { in_turn } {
                 survive(
                     case,

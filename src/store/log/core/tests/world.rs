@@ -137,7 +137,12 @@ impl World {
             reports: Vec::new(),
         };
         let first = Configuration {
-            layout: Some(Arc::new(barrier::found(7, &members, &[offer]))),
+            layout: Some(Arc::new(barrier::found(
+                7,
+                &members,
+                &[offer],
+                &Default::default(),
+            ))),
             members,
             cluster_size: 3,
             ..Configuration::default()
