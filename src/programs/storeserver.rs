@@ -344,7 +344,7 @@ fn run_on_log(
         .data
         .as_deref()
         .map(|path| Stored::open(path, options.sync_mode()));
-    let (mut stored, mut is_forced) = (
+    let (mut stored, is_forced) = (
         stored.transpose()?.unwrap_or_default(),
         options.force_bootstrap,
     );
@@ -359,19 +359,18 @@ fn run_on_log(
                 path.display()
             );
         }
-        // Without a peer, no other directory of the backup can turn up.
-        is_forced |= stored.origin() == Origin::OtherCluster && !options.node.names_peers();
     }
-    let is_returning = stored.network().is_some();
+    // Without a peer, no other directory of a backup can turn up.
+    let is_lone_backup = stored.origin() == Origin::OtherCluster && !options.node.names_peers();
+    let is_refounding = is_lone_backup || (is_forced && stored.has_lost_votes());
+    let is_returning = stored.network().is_some() && !is_refounding;
     // A variable that happens to be exported must not lead a backup into the production cluster.
-    let is_refounding = is_forced && stored.has_lost_votes();
-    let ignores_peers = is_refounding
-        || (options.restore_as.is_some() || stored.origin() != Origin::Original)
-            && !options.node.names_peers();
+    let is_copy = options.restore_as.is_some() || stored.origin() != Origin::Original;
+    let ignores_peers = is_refounding || (is_copy && !options.node.names_peers());
     if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
         bind.network = Some(id.to_owned());
     }
-    let node = bind_node(options, &mut bind, is_returning)?;
+    let node = bind_node(options, &mut bind, is_returning || is_refounding)?;
     if let Some(users) = users {
         node.endpoint().restrict_to(users, &bind)?;
     }
@@ -401,6 +400,7 @@ fn run_on_log(
         cluster_size: cluster_size.unwrap_or(0),
         founders: cluster_size.or(listed_founders(&peers)).unwrap_or(1),
         is_forced,
+        is_refounding,
     };
     let store = LogStore::new(node.clone(), settings, stored);
     let leaving = store.clone();

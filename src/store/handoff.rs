@@ -156,10 +156,13 @@ impl Handoff<'_> {
         }
         let keys = counted(self.keys, "key");
         // If a member is down, the operator expects the cluster to go on.
-        if let Some(member) = self
-            .first
-            .locations()
-            .find(|it| self.store.node.is_down(it))
+        let (node, first) = (&self.store.node, self.first.locations().cloned());
+        let away = node.out_of_reach().into_iter().map(|(member, _)| member);
+        let mut expected = first
+            .filter(|it| node.is_down(it))
+            .chain(away)
+            .chain(node.members_out_of_service().into_keys());
+        if let Some(member) = expected.next()
             && self.keys > 0
         {
             return Err(Error::Data(format!(

@@ -54,6 +54,8 @@ pub(crate) struct Settings {
     pub founders: usize,
     /// `--force-bootstrap`.
     pub is_forced: bool,
+    /// True if the node founds a store alone, with the keys of its directory.
+    pub is_refounding: bool,
 }
 
 /// Cloning is cheap, and all clones share one store.
@@ -82,16 +84,13 @@ impl LogStore {
     pub fn new(node: Node, settings: Settings, mut stored: Stored) -> LogStore {
         node.require_proof();
         node.set_protocol(PROTOCOL);
-        let is_refounding = settings.is_forced && stored.has_lost_votes();
-        if is_refounding {
-            warn!(
-                "this node founds a new store with the keys of its data directory (see --force-bootstrap)"
-            );
+        if settings.is_refounding {
+            warn!("this node founds a new store with the keys of its data directory");
             stored.detach();
             node.resume_time(written_at(stored.end.version), stored.record.skew);
         }
         let is_returning = stored.network().is_some() || stored.has_lost_votes();
-        let founders = match (is_returning, is_refounding) {
+        let founders = match (is_returning, settings.is_refounding) {
             (true, _) => 0,
             (false, true) => 1,
             (false, false) => settings.founders,

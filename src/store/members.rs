@@ -1,13 +1,15 @@
 //! `Members`: connects the consensus to gossip and to the log, and decides whether this node serves.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use log::{info, warn};
 
 use super::consensus::barrier::Obstacle;
+use super::consensus::configuration::Voter;
 use super::consensus::layout::Claim;
 use super::consensus::{Agreement, Host, LeaseStatus, LocalView};
 use super::log::Log;
@@ -92,6 +94,8 @@ struct State {
     declared: Vec<ProcessId>,
     wait: Option<Wait>,
     is_second_store: bool,
+    /// The address of each voter in the last configuration.
+    addresses: BTreeMap<Voter, Location>,
 }
 
 pub(crate) struct Members {
@@ -100,8 +104,8 @@ pub(crate) struct Members {
     pub agreement: Arc<Agreement>,
     /// This node's `--cluster-size`, or 0.
     pub cluster_size: usize,
-    /// The epoch in which the directory was taken out of its cluster, if it was.
-    restored_in: Option<u64>,
+    /// The era and the epoch in which the directory was taken out of its cluster, if it was.
+    restored_in: Option<(u64, u64)>,
     has_lost_votes: bool,
     /// The lock is held only to read or change the fields, and to publish the wait.
     state: Mutex<State>,
@@ -113,7 +117,7 @@ impl Members {
         log: Arc<Log>,
         agreement: Arc<Agreement>,
         cluster_size: usize,
-        (restored_in, has_lost_votes): (Option<u64>, bool),
+        (restored_in, has_lost_votes): (Option<(u64, u64)>, bool),
     ) -> Arc<Members> {
         let state = Mutex::default();
         Arc::new(Members {
@@ -211,6 +215,21 @@ impl Members {
         }
     }
 
+    /// Makes gossip forget the addresses from which directories have moved away.
+    fn forget_former_addresses(&self, status: &LeaseStatus) {
+        let known = status
+            .configuration
+            .known()
+            .map(|it| (it.voter, it.node.location.clone()));
+        let now = BTreeMap::from_iter(known);
+        let before = mem::replace(&mut self.state.lock().addresses, now.clone());
+        for (voter, address) in before {
+            if now.contains_key(&voter) && !now.values().any(|it| *it == address) {
+                self.node.declare_gone(&address);
+            }
+        }
+    }
+
     fn log_epoch(status: &LeaseStatus) {
         let configuration = &status.configuration;
         if let Some(layout) = &configuration.layout {
@@ -272,7 +291,7 @@ impl Host for Members {
         let epoch = || {
             self.agreement
                 .lease_status()
-                .map(|it| it.configuration.id.epoch)
+                .map(|it| (it.configuration.id.era, it.configuration.id.epoch))
         };
         self.restored_in.is_none() || epoch() > self.restored_in || self.node.ring().contains(peer)
     }
@@ -306,10 +325,10 @@ impl Host for Members {
         if self.log.claim().epoch != before {
             // Versions and expiry times come from this clock from now on.
             self.node.establish_time();
-            self.agreement
-                .lease_status()
-                .as_deref()
-                .map(Members::log_epoch);
+            if let Some(status) = self.agreement.lease_status() {
+                Members::log_epoch(&status);
+                self.forget_former_addresses(&status);
+            }
         }
     }
 

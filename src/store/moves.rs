@@ -23,9 +23,10 @@ use crate::base::plural::counted;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::{Assembly, Attachment, Link};
 use crate::protocol::ranges::Ranges;
-use crate::protocol::stripes::points_of;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
+
+const ALL_BUCKETS: usize = STRIPES * BUCKETS;
 
 /// The pause after a holder has not answered.
 const RETRY: Duration = Duration::from_millis(100);
@@ -116,51 +117,52 @@ impl Mover<'_> {
 
     /// Makes these ranges equal to the holder's. Returns the last frame of which a row may have an effect.
     fn copy(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
-        let mut until = 0;
-        for stripe in 0..STRIPES {
-            let part = ranges & &Ranges::of(points_of(stripe));
-            let differing = self.compare(holder, &part, stripe)?;
+        let (mut first, mut until) = (0, 0);
+        while first < ALL_BUCKETS {
+            let (end, same) = self.compare(holder, ranges, first)?;
+            let compared = Ranges::of(*points_in(first).start()..=*points_in(end - 1).end());
+            let differing = &(ranges & &compared) - &same;
             if !differing.is_empty() {
                 // The stale rows go first, so that a large value is never in memory twice.
                 self.log.local.discard(self.epoch, &differing)?;
                 until = until.max(self.copy_rows(holder, &differing)?);
             }
+            first = end;
         }
         Ok(until)
     }
 
-    /// Returns the part of these ranges, which lie in one stripe, in which the holder may have other rows.
+    /// Compares some buckets from `first` on. Returns their end, and the part in which the holder has the same rows.
     fn compare(
         &self,
         holder: &Location,
         ranges: &Ranges,
-        stripe: usize,
-    ) -> Result<Ranges, StoreError> {
-        let (local, mut differing) = (&self.log.local, ranges.clone());
-        let (mut first, last) = (stripe * BUCKETS, (stripe + 1) * BUCKETS);
-        while first < last && !ranges.is_empty() {
-            let own = local
-                .table
-                .digests(first..last, |key| ranges.contains(key.point));
-            if own.buckets.is_empty() {
-                first = own.end;
-                continue;
-            }
-            let topic = Topic::Digests {
-                ranges: ranges.clone(),
-                first,
-                end: own.end,
-            };
-            let Answer::Digests { end, buckets } = self.ask(local.applied(), holder, topic)? else {
-                return Err(misfit());
-            };
-            let same = buckets
-                .iter()
-                .filter(|(bucket, digest)| own.buckets.get(bucket) == Some(digest));
-            differing -= &Ranges::of_ascending(same.map(|(bucket, _)| points_in(*bucket)));
-            first = end.max(first + 1);
+        first: usize,
+    ) -> Result<(usize, Ranges), StoreError> {
+        let local = &self.log.local;
+        let own = local
+            .table
+            .digests(first..ALL_BUCKETS, |key| ranges.contains(key.point));
+        if own.buckets.is_empty() {
+            return Ok((own.end, Ranges::NONE));
         }
-        Ok(differing)
+        let topic = Topic::Digests {
+            ranges: ranges.clone(),
+            first,
+            end: own.end,
+        };
+        match self.ask(local.applied(), holder, topic)? {
+            Answer::Digests { end, buckets } if end > first => {
+                let same = buckets
+                    .iter()
+                    .filter(|(bucket, digest)| own.buckets.get(bucket) == Some(digest));
+                Ok((
+                    end,
+                    Ranges::of_ascending(same.map(|(bucket, _)| points_in(*bucket))),
+                ))
+            }
+            _ => Err(misfit()),
+        }
     }
 
     fn copy_rows(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
@@ -178,7 +180,7 @@ impl Mover<'_> {
             let count = self.log.local.copy_page(self.epoch, ranges, |applied| {
                 let topic = Topic::Rows {
                     ranges: ranges.clone(),
-                    after: cursor.take(),
+                    from: cursor.take(),
                 };
                 let Answer::Rows { rows, next, until } = self.ask(applied, holder, topic)? else {
                     return Err(misfit());

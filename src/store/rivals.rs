@@ -103,7 +103,8 @@ impl Rivals {
         let proves = |peer: &&Location| {
             self.stats_of(peer)
                 .is_some_and(|theirs| match self.is_other_store(&theirs) {
-                    true => comes_first(&theirs, &status),
+                    // A directory that has only just been started may be from a store that was given up long ago.
+                    true => comes_first(&theirs, &status) && (is_small || is_serving(&theirs)),
                     false => theirs.is_second_store == Some(true) && is_member(peer),
                 })
         };
@@ -127,6 +128,15 @@ impl Rivals {
             .call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, ask)
             .ok()
     }
+}
+
+fn is_serving(theirs: &NodeStats) -> bool {
+    theirs.serving == Some(true)
+        && theirs.is_stopped != Some(true)
+        && theirs
+            .unreached_voters
+            .as_ref()
+            .is_some_and(|it| 2 * it.len() < theirs.voters.unwrap_or(0) as usize)
 }
 
 /// The larger store goes on, or else the older one.

@@ -47,7 +47,7 @@ impl Stored {
             path: path.into(),
         };
         if stored.was_detached() {
-            stored.detach();
+            stored.end.standing.epoch = None;
         }
         if let Some(network) = stored.network() {
             let (keys, took) = (
@@ -76,6 +76,9 @@ impl Stored {
     /// Lets a new store begin with this table.
     pub fn detach(&mut self) {
         self.end.standing.epoch = None;
+        self.files
+            .iter_mut()
+            .for_each(|(_, promises)| promises.forget());
     }
 
     /// Returns true if a crash has come between the vote for such a store and its first epoch.
@@ -97,7 +100,8 @@ impl Stored {
             .files
             .as_ref()
             .and_then(|(_, promises)| promises.cluster());
-        if cluster.is_some_and(|(_, it)| Some(it.id.epoch) == self.record.restored_in) {
+        if cluster.is_some_and(|(_, it)| Some((it.id.era, it.id.epoch)) == self.record.restored_in)
+        {
             return Origin::OtherCluster;
         }
         self.record
@@ -129,7 +133,7 @@ impl Stored {
             }
         }
         let (_, promises) = self.files.as_mut().expect("the directory names a cluster");
-        let restored_in = promises.cluster().map(|(_, it)| it.id.epoch);
+        let restored_in = promises.cluster().map(|(_, it)| (it.id.era, it.id.epoch));
         // The record goes first. With the new name alone, the node would look for its former members.
         self.record = NodeRecord {
             restored_in,

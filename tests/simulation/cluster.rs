@@ -439,7 +439,7 @@ impl Cluster {
                 continue;
             };
             let may_be_dropped = last.bytes.is_none() && kernel::now() > TOMBSTONE_AGE;
-            let (last, may_expire) = (last.version, last.ttl.is_some());
+            let last = last.version;
             let is_replicated = |all: &[Vec<HeldCopy>], nth: usize| {
                 // A node that has dropped the last tombstone can get an older one from a member that returns.
                 let has_had = |held: &HeldCopy| {
@@ -452,10 +452,12 @@ impl Cluster {
             if is_replicated(&first, nth) {
                 continue;
             }
-            // On the log, a value that has expired meanwhile leaves no tombstone.
+            // On the log, a value that has been deleted meanwhile leaves no tombstone.
             let second = ask(&keys[nth..=nth]);
-            let has_expired = || may_expire && second.iter().all(|held| held[0].version == Some(0));
-            if is_replicated(&second, 0) || has_expired() {
+            let is_deleted = || {
+                *crate::seeds::ALL_ON_LOG && second.iter().all(|held| held[0].version == Some(0))
+            };
+            if is_replicated(&second, 0) || is_deleted() {
                 continue;
             }
             // A node can go out of service for a fault that has just been repaired.

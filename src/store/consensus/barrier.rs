@@ -7,7 +7,9 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use super::configuration::{Configuration, ExitStatus, ExitStatuses, Voter, VotingMember};
-use super::layout::{Claim, Identity, Index, Layout, Offer, Position, Seal, Seat, Share, Stage};
+use super::layout::{
+    Claim, Identity, Index, Layout, Losses, Offer, Position, Seal, Seat, Share, Stage,
+};
 use crate::base::location::Location;
 use crate::protocol::placement::Placement;
 use crate::protocol::ranges::Ranges;
@@ -58,6 +60,8 @@ struct Orphans {
     absent: Vec<(VotingMember, Share)>,
     /// The ranges of the holders that an operator has given up, or that are here but have lost frames.
     given_up: Ranges,
+    /// The last holders of those ranges, as far as they have been declared gone.
+    declared: Vec<Voter>,
 }
 
 /// Returns the layout of a new store. It begins with the table of its proposer, which is empty unless that node
@@ -90,6 +94,7 @@ pub(crate) fn found(
         shares: place(members, replicas).into_iter().map(share).collect(),
         offers: offers.to_vec(),
         absent: Vec::new(),
+        losses: Losses::default(),
     }
 }
 
@@ -153,6 +158,7 @@ impl<'a> Barrier<'a> {
             offers: candidates.iter().map(|it| it.offer.clone()).collect(),
             shares: candidates.into_iter().map(|it| it.share).collect(),
             absent: absent_shares,
+            losses: layout.losses.after(self.position(cut), &orphans.declared),
         };
         Ok(Configuration {
             absent,
@@ -207,6 +213,9 @@ impl<'a> Barrier<'a> {
             let (held, status) = (&share.held - claimed, self.exit_statuses.get(&holder.node));
             if self.next.member(holder.voter).is_some() || status == Some(&ExitStatus::Declared) {
                 orphans.given_up |= &held;
+                if !held.is_empty() && self.next.member(holder.voter).is_none() {
+                    orphans.declared.push(holder.voter);
+                }
             } else if !held.is_empty() && status < Some(&ExitStatus::Lost) {
                 let (mut emptied, mut needs) = (&share.emptied & &held, share.needs);
                 // A commit proves that every member has begun this epoch.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::id::ConfigurationId;
+use super::id::{ConfigurationId, Voter};
 use crate::protocol::ranges::Ranges;
 
 /// The number of a frame. The first frame is 1, and an epoch goes on from its cut.
@@ -56,6 +56,7 @@ pub struct Layout {
     pub offers: Vec<Offer>,
     /// The share of each absent member. No member holds these ranges, so they are *closed* to reads and writes.
     pub absent: Vec<Share>,
+    pub losses: Losses,
 }
 
 impl Layout {
@@ -66,6 +67,46 @@ impl Layout {
 
     pub fn closed(&self) -> Ranges {
         self.absent.iter().map(|share| &share.held).collect()
+    }
+}
+
+/// What the store has gone on without, on an operator's word. A node that returns with it has the only copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Losses {
+    /// The last holders of ranges that were given up.
+    pub holders: Vec<Voter>,
+    /// The last cut of each era. A majority that was declared gone may have written beyond it.
+    pub cuts: Vec<Position>,
+}
+
+impl Losses {
+    /// Each list keeps this many of its latest entries.
+    const MAX: usize = 100;
+
+    pub fn after(&self, cut: Position, holders: &[Voter]) -> Losses {
+        let earlier = self.cuts.iter().filter(|it| it.epoch.era != cut.epoch.era);
+        Losses {
+            holders: holders
+                .iter()
+                .chain(&self.holders)
+                .take(Losses::MAX)
+                .copied()
+                .collect(),
+            cuts: [&cut]
+                .into_iter()
+                .chain(earlier)
+                .take(Losses::MAX)
+                .copied()
+                .collect(),
+        }
+    }
+
+    /// Returns true if a node whose log ends at `end` has keys that the store of the era `era` lacks.
+    pub fn are_held_by(&self, voter: Voter, end: Position, era: u64) -> bool {
+        let is_beyond = |cut: &Position| {
+            cut.epoch.era == end.epoch.era && cut.epoch < end.epoch && cut.index < end.index
+        };
+        self.holders.contains(&voter) || (end.epoch.era != era && self.cuts.iter().any(is_beyond))
     }
 }
 

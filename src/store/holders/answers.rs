@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use serde_bytes::ByteBuf;
 
-use super::question::{Answer, KeyPage, Listing, Question, Shipped, Topic};
+use super::question::{Answer, KeyPage, Listing, Place, Question, Shipped, Topic};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::databases::{DATABASES, Database, is_listed};
 use crate::protocol::large::{Content, ContentId};
 use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
-use crate::protocol::stripes::{Cursor, STRIPES, stripe_at};
+use crate::protocol::stripes::{Cursor, STRIPES};
 use crate::protocol::versions::{Entry, Value};
 use crate::store::consensus::configuration::ConfigurationId;
 use crate::store::consensus::layout::Identity;
@@ -126,7 +126,7 @@ impl Answers {
                 let (end, buckets) = (digests.end, digests.buckets.into_iter().collect());
                 Answer::Digests { end, buckets }
             }
-            Topic::Rows { ranges, after } => self.rows(&ranges, after),
+            Topic::Rows { ranges, from } => self.rows(&ranges, from.unwrap_or_default()),
             Topic::Piece(id, first) => bytes(self.borrow(id)?.piece(first, PAGE_BYTES))?,
             Topic::Chunk(id, request) => bytes(self.borrow(id)?.chunk(request))?,
             Topic::Keys(ranges, listing) => Answer::Keys(self.keys(&ranges, &listing)),
@@ -159,16 +159,15 @@ impl Answers {
         Ok(entries)
     }
 
-    fn rows(&self, ranges: &Ranges, after: Option<ByteBuf>) -> Answer {
+    fn rows(&self, ranges: &Ranges, (stripe, after): Place) -> Answer {
         *self.last_copy.lock() = Some(Instant::now());
-        let stripe = stripe_at(ranges.bounds().next().unwrap_or(0));
         let after = after.map(ByteBuf::into_vec);
         let (cursor, table) = (Cursor { stripe, after }, &self.local.table);
         let page = table.page(
             &cursor,
             PAGE_BYTES,
-            stripe + 1,
-            |_| true,
+            STRIPES,
+            |points| ranges.overlaps(&Ranges::of(points)),
             |key| ranges.contains(key.point),
         );
         let rows = page.entries.into_iter();
@@ -176,7 +175,7 @@ impl Answers {
             rows: rows
                 .map(|(key, entry)| (key.into(), self.ship(entry)))
                 .collect(),
-            next: page.next.and_then(|it| it.after).map(ByteBuf::from),
+            next: page.next.map(|it| (it.stripe, it.after.map(ByteBuf::from))),
             until: self.local.applying(),
         }
     }

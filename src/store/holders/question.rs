@@ -32,10 +32,10 @@ pub(crate) enum Topic {
         first: usize,
         end: usize,
     },
-    /// The first rows of these ranges, which lie in one stripe.
+    /// A page of the rows of these ranges, from the start or from where the last page has ended.
     Rows {
         ranges: Ranges,
-        after: Option<ByteBuf>,
+        from: Option<Place>,
     },
     /// The end of a sealed log, with its effects on these ranges.
     Tail(Ranges),
@@ -49,6 +49,9 @@ pub(crate) enum Topic {
     /// For each key, the time since the holder has last read it, if it has.
     IdleTimes(Vec<ByteBuf>),
 }
+
+/// A stripe, and the key after which a page begins in it.
+pub(crate) type Place = (usize, Option<ByteBuf>);
 
 /// Asks for up to `limit` keys with a prefix, beginning with `first`.
 #[derive(Clone, Serialize, Deserialize)]
@@ -75,10 +78,10 @@ pub(crate) enum Answer {
         end: usize,
         buckets: Vec<(usize, u64)>,
     },
-    /// `next` is the key after which the next page begins. No row has an effect of a frame after `until`.
+    /// No row has an effect of a frame after `until`.
     Rows {
         rows: Vec<(ByteBuf, Shipped)>,
-        next: Option<ByteBuf>,
+        next: Option<Place>,
         until: Index,
     },
     Tail(Checkpoint),

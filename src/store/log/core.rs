@@ -106,8 +106,7 @@ impl<C> Core<C> {
     /// A member takes no request until it is [greeted](Core::greet).
     pub fn start(&mut self, invitation: &Invitation<'_>) -> Option<Seat> {
         let (member, layout) = (&mut self.member, invitation.layout);
-        let stays = self.seat.is_some() && invitation.seat.is_some();
-        self.seat = member.start(invitation, stays);
+        self.seat = member.start(invitation, self.seat.is_some());
         self.role = match self.seat {
             None => Role::Sealed,
             Some(seat) if seat == layout.leader => Role::Leader(Leader::new(layout)),
@@ -241,6 +240,11 @@ impl<C> Core<C> {
             Role::Follower(follower) => follower.forward(&mut self.member),
             Role::Sealed => (),
         }
+    }
+
+    /// Returns the last frame that this node has.
+    pub fn last(&self) -> Index {
+        self.member.last()
     }
 
     /// Gives up all requests whose callers are waiting.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use thrifty_p2p::diststore::{TStoreSyncClient, Update, UpdateKind, Write as NativeWrite, WriteId};
 
+use super::exits::assert_ends;
 use super::log::three_members;
 use super::redis::resp::{Resp, encode};
 use super::redis::transaction_workload::Ledger;
@@ -403,7 +404,7 @@ fn a_log_whose_votes_are_all_lost_waits_until_one_table_is_chosen() {
         assert_eq!(call(1, "MSET a 1 b 2"), "+OK");
         (1..=3).for_each(|host| cluster.cut_power(host));
         (1..=3).for_each(|host| cluster.forget_votes(host));
-        cluster.start_with(2, "");
+        cluster.start_with(2, "--bootstrap");
         sleep(ms(4_000));
         assert!(call(2, "GET a").contains("--force-bootstrap"));
         for _ in 0..2 {
@@ -418,5 +419,26 @@ fn a_log_whose_votes_are_all_lost_waits_until_one_table_is_chosen() {
         );
         cluster.black_out();
         assert_eq!(call(2, "GET a"), "\"2");
+    });
+}
+
+#[test]
+fn a_node_with_writes_that_the_log_has_given_up_keeps_them_and_does_not_join() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = members(3, "--data");
+        assert_eq!(call(1, "SET k old"), "+OK");
+        [Cluster::cut_power, Cluster::leave][seed as usize % 2](&cluster, 1);
+        assert_eq!(call(2, "SET k new"), "+OK");
+        (2..=3).for_each(|host| cluster.cut_power(host));
+        cluster.start_with(1, "--bootstrap --force-bootstrap");
+        cluster.settle();
+        assert_ne!(call(1, "GET k"), "\"new");
+        cluster.start(2);
+        assert_ends(&cluster, 2, 4, "may have the only copies");
+        cluster.start_with(2, "--restore-as rescue --restore-in-place");
+        cluster.settle_among(&[2]);
+        assert_eq!(call(2, "GET k"), "\"new");
+        cluster.settle_among(&[1]);
+        assert_eq!(call(1, "SET k newest"), "+OK");
     });
 }

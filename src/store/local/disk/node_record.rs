@@ -25,8 +25,8 @@ pub(crate) struct NodeRecord {
     pub trust: Option<Arc<TrustList>>,
     /// How far the host's clock was ahead of the cluster time, in milliseconds.
     pub skew: i64,
-    /// The number of the epoch in which the directory was taken out of its cluster, if it was.
-    pub restored_in: Option<u64>,
+    /// The era and the epoch in which the directory was taken out of its cluster, if it was.
+    pub restored_in: Option<(u64, u64)>,
 }
 
 impl NodeRecord {
@@ -37,7 +37,7 @@ impl NodeRecord {
                 provenance: Provenance::from_json(&record["provenance"]),
                 trust: trust_list(&record["trust"]).map(Arc::new),
                 skew: record["skew"].as_i64()?,
-                restored_in: record["restored_in"].as_u64(),
+                restored_in: serde_json::from_value(record["restored_in"].clone()).ok()?,
             })
         };
         Ok(FILE.read_body(directory, parse)?.unwrap_or_default())

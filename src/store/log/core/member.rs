@@ -132,8 +132,9 @@ impl<C> Member<C> {
         }
     }
 
-    /// Rule 5. Begins an epoch, and returns the seat that this process takes. `stays` is true if it has been a member.
-    pub fn start(&mut self, invitation: &Invitation<'_>, stays: bool) -> Option<Seat> {
+    /// Rule 5. Begins an epoch, and returns the seat that this process takes. `was_member` is true if it has had one.
+    pub fn start(&mut self, invitation: &Invitation<'_>, was_member: bool) -> Option<Seat> {
+        let stays = was_member && invitation.seat.is_some();
         let (layout, none) = (invitation.layout, &Share::default());
         let epoch = Some((layout.identity, invitation.epoch));
         assert!(epoch > self.standing.epoch, "epochs only advance");
@@ -155,8 +156,12 @@ impl<C> Member<C> {
         // Mutation: `!(stays && is_current)` → `!(stays && is_current) && false` fails `at_every_step`.
         if !(stays && is_current) {
             let callers = self.origin.give_up_sent();
-            self.outputs
-                .extend(callers.into_iter().map(Output::GiveUp).chain([Output::Gap]));
+            self.outputs.extend(
+                callers
+                    .into_iter()
+                    .map(Output::GiveUp)
+                    .chain(was_member.then_some(Output::Gap)),
+            );
         }
         self.origin.recall();
         (self.committed, self.recorded) = (layout.cut, layout.cut);

@@ -15,6 +15,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Log {
     pub(super) fn keep_time(self: &Arc<Self>) {
+        // A pause of the process adds no ticks, and so does not count against the disk.
+        let mut busy_ticks = 0;
         for tick in 0.. {
             if self.stopped.wait_for(TICK) {
                 return;
@@ -43,11 +45,12 @@ impl Log {
                     link.flush();
                 }
             }
-            if self
+            let is_busy = self
                 .disk
                 .as_ref()
-                .is_some_and(|disk| disk.busy_for() > DISK_TIMEOUT)
-            {
+                .is_some_and(|disk| disk.busy_for() > TICK);
+            busy_ticks = if is_busy { busy_ticks + 1 } else { 0 };
+            if TICK * busy_ticks > DISK_TIMEOUT {
                 self.fail(Error::Data(format!(
                     "a sync of the data directory has taken {DISK_TIMEOUT:?}"
                 )));

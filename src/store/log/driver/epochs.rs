@@ -4,13 +4,18 @@ use std::sync::Arc;
 
 use super::reports::wanted;
 use super::{Log, State};
+use crate::base::error::Error;
 use crate::protocol::ranges::Ranges;
 use crate::store::consensus::LeaseStatus;
 use crate::store::consensus::barrier::{Obstacle, SealedCopy};
 use crate::store::consensus::configuration::ConfigurationId;
-use crate::store::consensus::layout::{Index, Stage};
+use crate::store::consensus::layout::{Index, Position, Stage};
 use crate::store::local::{Checkpoint, Epoch, Room};
 use crate::store::log::core::Invitation;
+
+const ONLY_COPIES: &str = "this node was declared gone, and may have the only copies of some keys, so it does not \
+    join. If it has a data directory, open a copy with --restore-as NAME, move the keys that you need with storedump \
+    and storeload, and start the node with an empty directory";
 
 /// What the mover must do next.
 pub(crate) enum Chore {
@@ -24,13 +29,15 @@ pub(crate) enum Chore {
 impl Log {
     /// Acts on the latest result of the consensus: begins its epoch, or seals the present one.
     pub fn follow_consensus(self: &Arc<Self>) {
-        let (mut begun, mut ended) = (None, None);
+        let (mut begun, mut ended, mut is_refused) = (None, None, false);
         self.step(|state| {
             // The status is read under the lock, so that a slower thread cannot bring an older one.
             let Some(status) = self.agreement.lease_status() else {
                 return;
             };
-            if state
+            if has_only_copies(state, &status) {
+                return is_refused = true;
+            } else if state
                 .epoch
                 .as_ref()
                 .is_none_or(|it| it.id < status.configuration.id)
@@ -49,6 +56,9 @@ impl Log {
                 _ => None,
             };
         });
+        if is_refused {
+            return self.fail(Error::Data(ONLY_COPIES.into()));
+        }
         self.has_chore.notify_all();
         let Some(epoch) = begun else {
             return;
@@ -128,6 +138,22 @@ impl Log {
     pub fn end(&self) -> Checkpoint {
         self.state.lock().core.end()
     }
+}
+
+/// Returns true if the next epoch would replace keys that no member has.
+fn has_only_copies(state: &State, status: &LeaseStatus) -> bool {
+    let (standing, configuration) = (state.core.standing(), &status.configuration);
+    let (Some((_, epoch)), Some(layout)) = (standing.epoch, &configuration.layout) else {
+        return false;
+    };
+    let end = Position {
+        epoch,
+        index: state.core.last(),
+    };
+    !standing.held.is_empty()
+        && layout
+            .losses
+            .are_held_by(status.voter, end, configuration.id.era)
 }
 
 fn find_chore(state: &State, tidied: Option<ConfigurationId>) -> Option<Chore> {
