@@ -89,10 +89,7 @@ impl Handoff<'_> {
                 Some(Wait::SecondStore) => {
                     return self.give_up("this node belongs to a second store");
                 }
-                _ if epoch.seat.is_none()
-                    && !self.first.held.is_empty()
-                    && !self.has_moved(&epoch) =>
-                {
+                _ if epoch.seat.is_none() && epoch.closed.overlaps(&self.first.held) => {
                     return self.give_up("the other members have continued without this node");
                 }
                 _ if epoch.held.is_empty() && epoch.seat != Some(epoch.layout.leader) => break,
@@ -130,11 +127,6 @@ impl Handoff<'_> {
             counted(self.keys, "key")
         );
         Ok(())
-    }
-
-    /// Returns true if this node has given up its ranges in a move, and has not lost them in a barrier.
-    fn has_moved(&self, epoch: &Epoch) -> bool {
-        self.store.log.end().standing.remains.is_none() && epoch.closed.is_empty()
     }
 
     /// Returns true if all members are leaving. The last of them may find no majority that says so.

@@ -33,10 +33,10 @@ use crate::protocol::placement::ProcessId;
 use crate::protocol::versions::written_at;
 use crate::sys::Instant;
 
-/// How often a node looks for another store, and for changes of its record.
-const UPKEEP: Duration = Duration::from_millis(500);
+/// How often a node looks for another store.
+const RIVAL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The pause after a holder has not answered.
+/// The pause after a holder has not answered, and between two looks at the record.
 const RETRY: Duration = Duration::from_millis(50);
 
 pub(crate) struct Settings {
@@ -177,7 +177,12 @@ impl LogStore {
         if self.founders > 1 || (self.founders == 1 && (is_first || self.node.has_legacy())) {
             self.members.found_with(self.founders, is_first);
         }
-        self.spawn("upkeep", LogStore::keep_up);
+        self.spawn("record", LogStore::keep_record);
+        self.spawn("rivals", |store| {
+            while !store.log.stopped.wait_for(RIVAL_INTERVAL) {
+                store.rivals.look_for_first_store();
+            }
+        });
         self.spawn("claim", |store| store.rivals.watch_for_twin());
         self.legacy.on_ring_change();
         self.spawn("legacy", |store| store.legacy.sweep());
@@ -212,30 +217,29 @@ impl LogStore {
         (&self.local().memory, &self.local().table)
     }
 
-    /// Runs until the store stops.
-    fn keep_up(&self) {
+    /// Saves each change of the node's record, until the store stops.
+    fn keep_record(&self) {
         let mut saved = None;
-        while !self.log.stopped.is_requested() {
+        while let Some(disk) = self
+            .log
+            .disk
+            .as_ref()
+            .filter(|_| !self.log.stopped.is_requested())
+        {
             let (trust, skew) = (self.node.trust().adopted(), self.node.host_skew());
             let record = NodeRecord {
                 trust,
                 skew,
                 ..NodeRecord::clone(&self.record)
             };
-            if let Some(disk) = self
-                .log
-                .disk
-                .as_ref()
-                .filter(|_| saved.as_ref() != Some(&record))
-            {
+            if saved.as_ref() != Some(&record) {
                 // A full disk takes the record later.
                 let written = record
                     .write(&disk.path)
                     .inspect_err(|e| debug!("cannot save the node's record: {e}"));
                 saved = written.ok().map(|()| record);
             }
-            self.rivals.look_for_first_store();
-            self.log.stopped.wait_for(UPKEEP);
+            self.log.stopped.wait_for(RETRY);
         }
     }
 

@@ -96,6 +96,8 @@ struct State {
     is_second_store: bool,
     /// The address of each voter in the last configuration.
     addresses: BTreeMap<Voter, Location>,
+    /// The addresses from which directories have moved away. Gossip must forget them once they are down.
+    vacated: Vec<Location>,
 }
 
 pub(crate) struct Members {
@@ -215,19 +217,29 @@ impl Members {
         }
     }
 
-    /// Makes gossip forget the addresses from which directories have moved away.
-    fn forget_former_addresses(&self, status: &LeaseStatus) {
+    fn note_addresses(&self, status: &LeaseStatus) {
         let known = status
             .configuration
             .known()
             .map(|it| (it.voter, it.node.location.clone()));
-        let now = BTreeMap::from_iter(known);
-        let before = mem::replace(&mut self.state.lock().addresses, now.clone());
-        for (voter, address) in before {
-            if now.contains_key(&voter) && !now.values().any(|it| *it == address) {
-                self.node.declare_gone(&address);
-            }
-        }
+        let (now, state) = (BTreeMap::from_iter(known), &mut *self.state.lock());
+        let before = mem::replace(&mut state.addresses, now).into_iter();
+        let now = &state.addresses;
+        state.vacated.extend(
+            before
+                .filter(|(voter, _)| now.contains_key(voter))
+                .map(|(_, address)| address),
+        );
+        state
+            .vacated
+            .retain(|address| !now.values().any(|it| it == address));
+    }
+
+    fn forget_vacated(&self) {
+        let mut vacated = mem::take(&mut self.state.lock().vacated);
+        vacated
+            .retain(|address| self.node.ring().contains(address) | self.node.declare_gone(address));
+        self.state.lock().vacated.append(&mut vacated);
     }
 
     fn log_epoch(status: &LeaseStatus) {
@@ -257,6 +269,7 @@ impl Members {
 impl Host for Members {
     fn local_view(&self) -> Option<LocalView> {
         self.publish_wait();
+        self.forget_vacated();
         let snapshot = self.node.snapshot();
         let ring = snapshot.live.into_iter().map(|it| it.location).collect();
         let gone = self.state.lock().declared.clone();
@@ -327,7 +340,7 @@ impl Host for Members {
             self.node.establish_time();
             if let Some(status) = self.agreement.lease_status() {
                 Members::log_epoch(&status);
-                self.forget_former_addresses(&status);
+                self.note_addresses(&status);
             }
         }
     }

@@ -14,6 +14,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::redis::commands::definition::{Access, Command};
 use crate::redis::execution::exec::Queued;
 use crate::redis::execution::pipeline::MAX_PIPELINE;
+use crate::redis::pubsub::names::Kind;
 use crate::redis::run::steps::{
     Answer, Call, Encoded, Message, Sender, Step, Unblocked, Words, clean_up,
 };
@@ -98,6 +99,8 @@ pub(super) struct Forwarder {
     expected: VecDeque<Expected>,
     /// True if the leader may keep something for this client.
     is_known: bool,
+    /// True if the last step was sent only to wait for the earlier frames.
+    has_caught_up: bool,
 }
 
 impl Drop for Forwarder {
@@ -117,6 +120,7 @@ impl Forwarder {
             stage: Stage::Open(Vec::new()),
             expected: VecDeque::new(),
             is_known: false,
+            has_caught_up: false,
         }
     }
 
@@ -162,6 +166,20 @@ impl Forwarder {
     /// Holds a reply back until the commands before it have theirs.
     pub fn add_reply(&mut self, name: &'static str, reply: Reply) {
         self.expected.push_back(Expected::Ready(name, reply));
+    }
+
+    /// Adds a step whose answer follows all messages that have been counted so far, and returns true. At every other
+    /// call, that answer is in.
+    pub fn must_catch_up(&mut self, resp: Resp) -> bool {
+        self.has_caught_up = !self.has_caught_up;
+        if self.has_caught_up {
+            self.add(
+                resp,
+                &Step::Subscribe(Kind::Channel, Words::of(&[])),
+                Expected::Nothing,
+            );
+        }
+        self.has_caught_up
     }
 
     /// Makes the leader drop what it keeps for the client, if anything.
@@ -233,7 +251,10 @@ impl Forwarder {
     /// Answers all commands of the request with its error.
     pub fn fail(&mut self, error: StoreError, client: &Client, output: &mut Output) -> Losses {
         // A read has no effect that could be unknown.
-        let unread = Reply::from(RefusalKind::Unavailable.because(NOT_READ));
+        let unread = Reply::from(match error.kind() {
+            RefusalKind::OutcomeUnknown => RefusalKind::Unavailable.because(NOT_READ),
+            _ => error.clone(),
+        });
         let (error, mut losses) = (Reply::from(error), Losses::default());
         for expected in mem::take(&mut self.expected) {
             let (name, reply) = match &expected {

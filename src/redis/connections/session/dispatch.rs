@@ -149,6 +149,17 @@ impl Session {
         if !self.is_caught_up() && !(has_log && self.is_part_of_transaction(command)) {
             return Handled::AfterPipeline;
         }
+        let ends_messages = matches!(
+            command.handler,
+            Handler::Unsubscribe(_) | Handler::Control(Verb::Quit | Verb::Reset)
+        );
+        if ends_messages
+            && self.client.is_subscribed()
+            && let Some(forwarder) = &mut self.forwarder
+            && forwarder.must_catch_up(self.client.resp)
+        {
+            return Handled::AfterPipeline;
+        }
         if self.vouches_for_messages(command) {
             if has_log {
                 // A member gets every frame, so it misses no message.

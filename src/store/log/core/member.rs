@@ -142,9 +142,11 @@ impl<C> Member<C> {
         let (keep, held) = self.honor(share);
         let seat = invitation.seat.filter(|_| held == share.held);
         let is_current = keep == layout.cut && share.needs.is_some();
-        let remains = if !is_current && !held.covers(&self.standing.held) {
+        // A node that leaves keeps its rows, like one that falls behind.
+        let has_ranges = seat.is_some() && !share.wanted.is_empty();
+        let remains = if !(is_current && has_ranges) && !held.covers(&self.standing.held) {
             self.position().map(|at| (at, self.standing.held.clone()))
-        } else if seat.is_some() && held == share.wanted {
+        } else if has_ranges && held == share.wanted {
             None
         } else {
             self.standing.remains.take()

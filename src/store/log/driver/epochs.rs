@@ -169,7 +169,9 @@ fn find_chore(state: &State, tidied: Option<ConfigurationId>) -> Option<Chore> {
             state.copy.clone().filter(is_open).map(Chore::CopySealed)
         }
         Stage::Busy if !core.is_sealed() => Some(Chore::Move(&wanted - held)),
-        Stage::Complete if epoch.layout.is_settled() && tidied != Some(epoch.id) => {
+        Stage::Complete
+            if epoch.layout.is_settled() && !wanted.is_empty() && tidied != Some(epoch.id) =>
+        {
             Some(Chore::Tidy)
         }
         Stage::Busy | Stage::Complete => None,

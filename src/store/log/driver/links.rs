@@ -85,16 +85,7 @@ impl Log {
             while is_current.is_some() && !self.stopped.is_requested() {
                 let messages = match reader.next_batch() {
                     Ok(messages) => messages.into_iter(),
-                    Err(_)
-                        if self.step_in(epoch, |state| state.core.is_sealed()) != Some(false) =>
-                    {
-                        return;
-                    }
-                    Err(e) => {
-                        debug!("a link of the log has ended: {e}");
-                        // The probe proves at once that a process has exited.
-                        return self.node.report_slow(epoch.location(peer));
-                    }
+                    Err(e) => return debug!("a link of the log has ended: {e}"),
                 };
                 self.step_in(epoch, |state| {
                     for message in messages {
