@@ -141,6 +141,8 @@ pub struct Claim {
     /// The node's store and its latest epoch. None if it has never heard of one.
     pub epoch: Option<(Identity, ConfigurationId)>,
     pub stage: Stage,
+    /// Grows with each change of those two, while the process runs.
+    pub revision: u64,
     pub offer: Offer,
 }
 

@@ -52,11 +52,33 @@ impl Peer {
 #[derive(Debug, Default)]
 pub(super) struct PeerReports(BTreeMap<Voter, Peer>);
 
+/// Returns true if the same process has made `report` before `other`. A reply can arrive after a later request, and a
+/// sealed log would then wait for the next regular report.
+fn is_overtaken(report: &Report, other: &Report) -> bool {
+    let progress = |it: &Report| {
+        let (vote, revision) = (&it.vote, it.claim.as_ref()?.revision);
+        Some((
+            it.configuration_id,
+            vote.promised,
+            vote.accepted_in(),
+            revision,
+        ))
+    };
+    let is_same_process = (&report.sender.node, report.gossip_generation)
+        == (&other.sender.node, other.gossip_generation);
+    is_same_process && progress(report) < progress(other)
+}
+
 impl PeerReports {
     /// Stores `report` as its sender's latest report. A new sender is ignored if the table is full.
     pub fn record(&mut self, now: u64, report: &Report, direction: Direction) {
         let voter = report.sender.voter;
-        let (mut called_at, mut replied_at, relayed_at) = match self.0.remove(&voter) {
+        let known = self.0.remove(&voter);
+        let later = known
+            .as_ref()
+            .map(|it| &it.report)
+            .filter(|it| is_overtaken(report, it));
+        let (mut called_at, mut replied_at, relayed_at) = match &known {
             Some(peer) => (peer.called_at, peer.replied_at, peer.relayed_at),
             None => (None, None, None),
         };
@@ -71,7 +93,7 @@ impl PeerReports {
         }
         if self.0.len() < MAX_VOTING_MEMBERS {
             let peer = Peer {
-                report: report.clone(),
+                report: later.unwrap_or(report).clone(),
                 called_at,
                 replied_at,
                 relayed_at,

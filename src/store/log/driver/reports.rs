@@ -25,6 +25,7 @@ impl Log {
         let claim = Claim {
             epoch: state.core.standing().epoch,
             stage: state.core.stage(&wanted(state)),
+            revision: state.core.revision(),
             offer: self.claim.load().offer.clone(),
         };
         *self.claim.swap(Arc::new(claim.clone())) != claim

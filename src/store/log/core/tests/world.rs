@@ -534,7 +534,7 @@ impl World {
             Claim {
                 epoch,
                 stage,
-                offer: Offer::default(),
+                ..Claim::default()
             },
         );
         let is_sealed = matches!(report.1.stage, Stage::Sealed(_));
