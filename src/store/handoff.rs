@@ -19,6 +19,10 @@ use crate::sys::Instant;
 /// How often a leaving node looks whether the others have its keys.
 const POLL: Duration = Duration::from_millis(10);
 
+/// How long the last member waits for a node that is out of service. That node returns as soon as it sees that all
+/// others are leaving, but it looks only between two examinations.
+const RECALL_TIME: Duration = Duration::from_secs(12);
+
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A leaving node gives up when it has not served for this long.
@@ -69,6 +73,7 @@ impl Handoff<'_> {
     fn wait(&self) -> Result<(), Error> {
         let (store, began) = (self.store, Instant::now());
         let (mut served_at, mut logged_at) = (began, began);
+        let may_recall = !store.node.members_out_of_service().is_empty();
         while let (Some(status), Some(epoch)) = (store.lease_status(), store.local().epoch()) {
             let asked_at = store
                 .log
@@ -100,7 +105,9 @@ impl Handoff<'_> {
                     );
                     return Ok(());
                 }
-                _ if self.is_last(&status) => return self.end_as_last_node(&epoch),
+                _ if self.is_last(&status) && !(may_recall && began.elapsed() < RECALL_TIME) => {
+                    return self.end_as_last_node(&epoch);
+                }
                 Some(wait) if served_at.elapsed() > ALONE_TIME => {
                     return self.give_up(&wait.to_string());
                 }

@@ -335,13 +335,14 @@ impl Host for Members {
         let before = self.log.claim().epoch;
         self.log.follow_consensus();
         self.publish_wait();
+        let Some(status) = self.agreement.lease_status() else {
+            return;
+        };
+        self.note_addresses(&status);
         if self.log.claim().epoch != before {
             // Versions and expiry times come from this clock from now on.
             self.node.establish_time();
-            if let Some(status) = self.agreement.lease_status() {
-                Members::log_epoch(&status);
-                self.note_addresses(&status);
-            }
+            Members::log_epoch(&status);
         }
     }
 

@@ -121,14 +121,17 @@ impl Keys {
     /// Makes writes in their order. Each succeeds or fails by itself.
     pub fn write(&self, writes: Vec<Write<'_>>) -> Result<Vec<Written>, StoreError> {
         self.check(&writes)?;
-        let results = self.call(&Request::Write(writes));
+        let count = writes.len();
+        let results = self
+            .call(&Request::Write(writes))
+            .unwrap_or_else(|e| vec![Err(e); count]);
         if self.0.local.node.has_legacy() {
             // The leader sends the values to their legacy owners before it takes another request.
             _ = self
                 .0
                 .call(Language::Keys, Request::Compare(Vec::new()).body());
         }
-        results
+        Ok(results)
     }
 
     /// Begins a write, and never blocks. `on_done` may run on any thread, and must not block either.

@@ -58,6 +58,14 @@
 //!    |------ configuration --------------->| starts, and dials the leader
 //! ```
 //!
+//! # Simplifications
+//!
+//! - **A move needs no frames of its own.** A barrier takes a few milliseconds, so one begins the move and another ends
+//!   it, and a seal never has to account for half a move.
+//! - **A large value travels in its frame,** as a patch if it has a base. It then commits, replays and is cut like any
+//!   other effect. The price is that all writes wait while a whole one is copied, as after a `RENAME`.
+//! - **A member reads the keys that it does not hold through the leader,** which caches them.
+//!
 //! | part | job |
 //! |---|---|
 //! | `driver` | Runs the core with threads, and carries out its outputs. |
