@@ -119,12 +119,16 @@ impl Keys {
     }
 
     /// Makes writes in their order. Each succeeds or fails by itself.
+    ///
+    /// # Errors
+    /// Fails only if none of them has run, so that the client may turn to another node.
     pub fn write(&self, writes: Vec<Write<'_>>) -> Result<Vec<Written>, StoreError> {
         self.check(&writes)?;
         let count = writes.len();
-        let results = self
-            .call(&Request::Write(writes))
-            .unwrap_or_else(|e| vec![Err(e); count]);
+        let results = match self.call(&Request::Write(writes)) {
+            Err(error) if error.may_have_taken_effect() => vec![Err(error); count],
+            results => results?,
+        };
         if self.0.local.node.has_legacy() {
             // The leader sends the values to their legacy owners before it takes another request.
             _ = self

@@ -7,6 +7,7 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::receipts::Attempt;
 use crate::base::encoding::encode;
+use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::protocol::features::Feature;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::versions::{Entry, Value};
@@ -87,6 +88,17 @@ pub(crate) struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
+    /// Adapts a refusal that has no receipt. The client takes it as the result of all attempts, so it must allow for
+    /// an earlier one.
+    pub fn refusal(&self, error: StoreError) -> StoreError {
+        match self.attempt {
+            Some(attempt) if attempt.is_retry => RefusalKind::OutcomeUnknown.because(format!(
+                "{error}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"
+            )),
+            _ => error,
+        }
+    }
+
     pub fn plain(key: &'a [u8], change: Change<'a>) -> Write<'a> {
         Write {
             key,

@@ -215,22 +215,18 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance)
             earlier.save(draft);
         }
         let receipts = open.get_or_insert_with(|| Receipts::open(draft, attempt));
-        // A closed range may open before the next attempt, so its refusal gets no receipt.
-        results.push(
-            match draft
-                .check_open(key)
-                .and_then(|()| receipts.find(draft, attempt))
-            {
-                Ok(Some(Receipt::Write(written))) => written,
-                Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
-                Ok(None) => {
-                    let written = write(draft, key, each, allowance);
-                    receipts.add(attempt, Receipt::Write(written.clone()));
-                    written
-                }
-                Err(error) => Err(error),
-            },
-        );
+        results.push(match receipts.find(draft, attempt) {
+            Ok(Some(Receipt::Write(written))) => written,
+            Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
+            // A closed range may open before the next attempt, so its refusal gets no receipt.
+            Ok(None) if let Err(error) = draft.check_open(key) => Err(each.refusal(error)),
+            Ok(None) => {
+                let written = write(draft, key, each, allowance);
+                receipts.add(attempt, Receipt::Write(written.clone()));
+                written
+            }
+            Err(error) => Err(error),
+        });
     }
     open.into_iter().for_each(|receipts| receipts.save(draft));
     results

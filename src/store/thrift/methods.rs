@@ -9,7 +9,7 @@ use thrift::{ApplicationError, ApplicationErrorKind};
 use super::rights::{check_prefix, check_range, check_read, check_write};
 use super::tariffs;
 use crate::base::encoding::{decode, encode};
-use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
+use crate::base::refusal::{RefusalKind, StoreError};
 use crate::diststore::{self as wire, StoreSyncHandler};
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
@@ -117,17 +117,6 @@ fn result_of(written: Written) -> wire::WriteResult {
         .into()
 }
 
-/// Checks the right to a write whose result will speak for all its attempts. An earlier attempt may have been allowed,
-/// by another node or before the user lost the right.
-fn check_attempt(write: &Write<'_>) -> Result<(), StoreError> {
-    check_write(write.key).map_err(|denial| match &write.attempt {
-        Some(attempt) if attempt.is_retry => RefusalKind::OutcomeUnknown.because(format!(
-            "{denial}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"
-        )),
-        _ => denial,
-    })
-}
-
 impl LogStore {
     pub(super) fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
         check_read(key)?;
@@ -169,8 +158,10 @@ impl LogStore {
         mut writes: Vec<Write<'_>>,
     ) -> Result<wire::PrimaryReply, StoreError> {
         let mut refusals = Vec::with_capacity(writes.len());
-        let check =
-            |write: &Write<'_>| check_attempt(write).and_then(|()| self.keys.check_one(write));
+        let check = |write: &Write<'_>| {
+            let checked = check_write(write.key).and_then(|()| self.keys.check_one(write));
+            checked.map_err(|error| write.refusal(error))
+        };
         writes.retain(|write| refusals.push_mut(check(write).err()).is_none());
         let mut results = self.write_each(writes)?.into_iter();
         let result = |refusal: Option<StoreError>| {
