@@ -9158,6 +9158,10 @@ pub trait TStoreSyncClient : locator::TLocatorSyncClient {
   fn open_link(&mut self) -> thrift::Result<()>;
   /// On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
   fn ask(&mut self, question: Vec<u8>) -> thrift::Result<Vec<u8>>;
+  /// On the log: says that another store has a member at the address of the called node, which may then stop as a
+  /// second store. The caller is a data directory that refuses to join. Of `store`, only the id, the era and the
+  /// number of voters are set.
+  fn claim_address(&mut self, network: String, store: NodeStats) -> thrift::Result<()>;
 }
 
 pub trait TStoreSyncClientMarker {}
@@ -10793,6 +10797,33 @@ impl <C: TThriftClient + TStoreSyncClientMarker + locator::TLocatorSyncClientMar
       result.ok_or()
     }
   }
+  fn claim_address(&mut self, network: String, store: NodeStats) -> thrift::Result<()> {
+    (
+      {
+        self.increment_sequence_number();
+        let message_ident = TMessageIdentifier::new("claim_address", TMessageType::Call, self.sequence_number());
+        let call_args = StoreClaimAddressArgs { network, store };
+        self.o_prot_mut().write_message_begin(&message_ident)?;
+        call_args.write_to_out_protocol(self.o_prot_mut())?;
+        self.o_prot_mut().write_message_end()?;
+        self.o_prot_mut().flush()
+      }
+    )?;
+    {
+      let message_ident = self.i_prot_mut().read_message_begin()?;
+      verify_expected_sequence_number(self.sequence_number(), message_ident.sequence_number)?;
+      verify_expected_service_call("claim_address", &message_ident.name)?;
+      if message_ident.message_type == TMessageType::Exception {
+        let remote_error = thrift::Error::read_application_error_from_in_protocol(self.i_prot_mut())?;
+        self.i_prot_mut().read_message_end()?;
+        return Err(thrift::Error::Application(remote_error))
+      }
+      verify_expected_message_type(TMessageType::Reply, message_ident.message_type)?;
+      let result = StoreClaimAddressResult::read_from_in_protocol(self.i_prot_mut())?;
+      self.i_prot_mut().read_message_end()?;
+      result.ok_or()
+    }
+  }
 }
 
 //
@@ -10988,6 +11019,10 @@ pub trait StoreSyncHandler : locator::LocatorSyncHandler {
   fn handle_open_link(&self) -> thrift::Result<()>;
   /// On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log.
   fn handle_ask(&self, question: Vec<u8>) -> thrift::Result<Vec<u8>>;
+  /// On the log: says that another store has a member at the address of the called node, which may then stop as a
+  /// second store. The caller is a data directory that refuses to join. Of `store`, only the id, the era and the
+  /// number of voters are set.
+  fn handle_claim_address(&self, network: String, store: NodeStats) -> thrift::Result<()>;
 }
 
 pub struct StoreSyncProcessor<H: StoreSyncHandler> {
@@ -11179,6 +11214,9 @@ impl <H: StoreSyncHandler> StoreSyncProcessor<H> {
   }
   fn process_ask(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     TStoreProcessFunctions::process_ask(&self.handler, incoming_sequence_number, i_prot, o_prot)
+  }
+  fn process_claim_address(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    TStoreProcessFunctions::process_claim_address(&self.handler, incoming_sequence_number, i_prot, o_prot)
   }
   fn process_join(&self, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
     locator::TLocatorProcessFunctions::process_join(&self.handler, incoming_sequence_number, i_prot, o_prot)
@@ -14562,6 +14600,43 @@ impl TStoreProcessFunctions {
       },
     }
   }
+  pub fn process_claim_address<H: StoreSyncHandler>(handler: &H, incoming_sequence_number: i32, i_prot: &mut dyn TInputProtocol, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let args = StoreClaimAddressArgs::read_from_in_protocol(i_prot)?;
+    match handler.handle_claim_address(args.network, args.store) {
+      Ok(_) => {
+        let message_ident = TMessageIdentifier::new("claim_address", TMessageType::Reply, incoming_sequence_number);
+        o_prot.write_message_begin(&message_ident)?;
+        let ret = StoreClaimAddressResult {  };
+        ret.write_to_out_protocol(o_prot)?;
+        o_prot.write_message_end()?;
+        o_prot.flush()
+      },
+      Err(e) => {
+        match e {
+          thrift::Error::Application(app_err) => {
+            let message_ident = TMessageIdentifier::new("claim_address", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&app_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+          _ => {
+            let ret_err = {
+              ApplicationError::new(
+                ApplicationErrorKind::Unknown,
+                e.to_string()
+              )
+            };
+            let message_ident = TMessageIdentifier::new("claim_address", TMessageType::Exception, incoming_sequence_number);
+            o_prot.write_message_begin(&message_ident)?;
+            thrift::Error::write_application_error_to_out_protocol(&ret_err, o_prot)?;
+            o_prot.write_message_end()?;
+            o_prot.flush()
+          },
+        }
+      },
+    }
+  }
 }
 
 impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
@@ -14747,6 +14822,9 @@ impl <H: StoreSyncHandler> TProcessor for StoreSyncProcessor<H> {
       },
       "ask" => {
         self.process_ask(message_ident.sequence_number, i_prot, o_prot)
+      },
+      "claim_address" => {
+        self.process_claim_address(message_ident.sequence_number, i_prot, o_prot)
       },
       "join" => {
         self.process_join(message_ident.sequence_number, i_prot, o_prot)
@@ -22845,6 +22923,99 @@ impl StoreAskResult {
       fld_var.write_to_out_protocol(o_prot)?;
       o_prot.write_field_end()?
     }
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreClaimAddressArgs
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreClaimAddressArgs {
+  network: String,
+  store: NodeStats,
+}
+
+impl StoreClaimAddressArgs {
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreClaimAddressArgs> {
+    i_prot.read_struct_begin()?;
+    let mut f_1: Option<String> = None;
+    let mut f_2: Option<NodeStats> = None;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      let field_id = field_id(&field_ident)?;
+      match field_id {
+        1 => {
+          let val = i_prot.read_string()?;
+          f_1 = Some(val);
+        },
+        2 => {
+          let val = NodeStats::read_from_in_protocol(i_prot)?;
+          f_2 = Some(val);
+        },
+        _ => {
+          i_prot.skip(field_ident.field_type)?;
+        },
+      };
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    verify_required_field_exists("StoreClaimAddressArgs.network", &f_1)?;
+    verify_required_field_exists("StoreClaimAddressArgs.store", &f_2)?;
+    let ret = StoreClaimAddressArgs {
+      network: f_1.expect("auto-generated code should have checked for presence of required fields"),
+      store: f_2.expect("auto-generated code should have checked for presence of required fields"),
+    };
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::String, 1))?;
+    o_prot.write_string(&self.network)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_begin(&TFieldIdentifier::new(String::new(), TType::Struct, 2))?;
+    self.store.write_to_out_protocol(o_prot)?;
+    o_prot.write_field_end()?;
+    o_prot.write_field_stop()?;
+    o_prot.write_struct_end()
+  }
+}
+
+//
+// StoreClaimAddressResult
+//
+
+#[derive(Clone, Debug, Eq, Hash, Ord, PartialEq, PartialOrd)]
+struct StoreClaimAddressResult {
+}
+
+impl StoreClaimAddressResult {
+  fn ok_or(self) -> thrift::Result<()> {
+    Ok(())
+  }
+  fn read_from_in_protocol(i_prot: &mut dyn TInputProtocol) -> thrift::Result<StoreClaimAddressResult> {
+    i_prot.read_struct_begin()?;
+    loop {
+      let field_ident = i_prot.read_field_begin()?;
+      if field_ident.field_type == TType::Stop {
+        break;
+      }
+      i_prot.skip(field_ident.field_type)?;
+      i_prot.read_field_end()?;
+    }
+    i_prot.read_struct_end()?;
+    let ret = StoreClaimAddressResult {};
+    Ok(ret)
+  }
+  fn write_to_out_protocol(&self, o_prot: &mut dyn TOutputProtocol) -> thrift::Result<()> {
+    let struct_ident = TStructIdentifier::new(String::new());
+    o_prot.write_struct_begin(&struct_ident)?;
     o_prot.write_field_stop()?;
     o_prot.write_struct_end()
   }

@@ -173,6 +173,10 @@ impl DirectoryClaim {
         Ok(BTreeSet::new())
     }
 
+    pub fn former_members(&self) -> &BTreeSet<Location> {
+        &self.former.members
+    }
+
     /// Checks that a peer does not belong to another cluster. Joining that cluster would remove the
     /// directory's keys, because that cluster does not have them.
     fn check_cluster(&self, answer: &Answer) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 //! keeps its keys. [`DirectoryClaim`] deals with the copies of a directory.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use log::warn;
@@ -17,7 +18,7 @@ use crate::base::error::Error;
 use crate::base::location::Location;
 use crate::diststore::{NodeStats, StoreSyncClient, TStoreSyncClient};
 use crate::node::Node;
-use crate::protocol::types::PEER_TIMEOUTS;
+use crate::protocol::types::{Client, PEER_TIMEOUTS};
 
 /// A store with this many voters must not stop merely because one of them has got an address that another cluster
 /// still remembers.
@@ -39,7 +40,7 @@ impl Rivals {
     pub fn find_members(&self, peers: &[Location], is_forced: bool) -> Result<(), Error> {
         let claim = self.claim.as_ref().expect("the node has a directory");
         let mut seeds = claim.check(&self.node, peers, is_forced, |peer| {
-            self.check_store_of(peer)
+            self.check_store_of(peer, claim.former_members())
         })?;
         seeds.extend(peers.iter().cloned());
         seeds.remove(self.node.location());
@@ -63,18 +64,44 @@ impl Rivals {
         self.log.claim().identity().map(|identity| identity as i64)
     }
 
-    /// Fails if the node at `peer` belongs to another store than this node's directory. Blocks for one call.
-    fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
-        if self
+    /// Fails if the node at `peer` belongs to another store than this node's directory, whose store has these
+    /// `members`. Blocks for two calls.
+    fn check_store_of(&self, peer: &Location, members: &BTreeSet<Location>) -> Result<(), Error> {
+        if !self
             .stats_of(peer)
             .is_some_and(|it| self.is_other_store(&it))
         {
-            return Err(Error::Data(format!(
-                "{peer} belongs to another store of the same name, which was founded without this node's data \
-                 directory. The directory may have the only copies of its keys; stop that store first"
-            )));
+            return Ok(());
         }
-        Ok(())
+        // This node exits before it serves, so the peer could never ask it.
+        if members.contains(peer) {
+            let store = NodeStats {
+                store_id: self.store_id(),
+                era: self.log.claim().epoch.map(|(_, id)| id.era as i64),
+                voters: Some(members.len() as i32),
+                ..NodeStats::default()
+            };
+            self.call(peer, |peer| {
+                peer.claim_address(self.node.network(), store.clone())
+            });
+        }
+        Err(Error::Data(format!(
+            "{peer} belongs to another store of the same name, which was founded without this node's data \
+             directory. The directory may have the only copies of its keys; stop that store first"
+        )))
+    }
+
+    /// Stops serving if this node's store is small, and has been founded at an address of the store `theirs`.
+    pub fn on_address_claimed(&self, network: &str, theirs: &NodeStats) {
+        if let Some(status) = self.members.agreement.lease_status()
+            && is_small(&status)
+            && (network == self.node.network() || self.heeds_other_networks(&status))
+            && self.is_other_store(theirs)
+            && comes_first(theirs, &status)
+        {
+            warn!("a data directory shows that another store was founded before this node's");
+            self.members.stop_as_second_store();
+        }
     }
 
     /// Asks the nodes that may know of an earlier store, and stops serving if one does. Blocks for a few calls.
@@ -88,14 +115,14 @@ impl Rivals {
             return;
         };
         let (node, configuration) = (&self.node, &status.configuration);
-        let (ring, is_small) = (node.ring(), configuration.voters().count() < ESTABLISHED);
+        let (ring, is_small) = (node.ring(), is_small(&status));
         let is_member = |at: &Location| {
             configuration
                 .members
                 .iter()
                 .any(|it| it.node.location == *at)
         };
-        let may_yield = is_small && status.is_founder() && node.heeds_foreign_callers();
+        let may_yield = is_small && self.heeds_other_networks(&status);
         let caller = node.take_foreign_caller().filter(|_| may_yield);
         let others = ring.nodes().filter(|at| {
             *at != node.location() && !node.is_legacy(at) && (is_small || !is_member(at))
@@ -121,13 +148,29 @@ impl Rivals {
             .is_some_and(|(theirs, ours)| theirs != ours)
     }
 
+    /// Returns true if this node may have founded its cluster by mistake.
+    fn heeds_other_networks(&self, status: &LeaseStatus) -> bool {
+        status.is_founder() && self.node.heeds_foreign_callers()
+    }
+
     fn stats_of(&self, peer: &Location) -> Option<NodeStats> {
-        let ask = |peer: &mut StoreSyncClient<_, _>| peer.stats(false);
-        self.node
-            .dialer()
-            .call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, ask)
+        self.call(peer, |peer| peer.stats(false))
+    }
+
+    fn call<T>(
+        &self,
+        peer: &Location,
+        body: impl Fn(&mut Client) -> thrift::Result<T>,
+    ) -> Option<T> {
+        let dialer = self.node.dialer();
+        dialer
+            .call_with_timeouts(PEER_TIMEOUTS, StoreSyncClient::new, peer, body)
             .ok()
     }
+}
+
+fn is_small(status: &LeaseStatus) -> bool {
+    status.configuration.voters().count() < ESTABLISHED
 }
 
 fn is_serving(theirs: &NodeStats) -> bool {

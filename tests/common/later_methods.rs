@@ -88,6 +88,7 @@ macro_rules! later_store_methods {
             handle_mark_committed(diststore::NodeId, i64) -> ();
             handle_open_link() -> ();
             handle_ask(Vec<u8>) -> Vec<u8>;
+            handle_claim_address(String, diststore::NodeStats) -> ();
         }
     };
 }

@@ -407,6 +407,7 @@ fn a_call_without_its_arguments_fails_and_harms_no_other_call() {
         "mark_committed",
         "open_link",
         "ask",
+        "claim_address",
         "finish_writes",
         "clear_tombstones",
         "vet",

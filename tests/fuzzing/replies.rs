@@ -170,6 +170,7 @@ impl Replies {
             "idle_times" => client.idle_times(Vec::new()).map(drop),
             "mark_committed" => client.mark_committed(Default::default(), 0),
             "open_link" => client.open_link(),
+            "claim_address" => client.claim_address(String::new(), Default::default()),
             "ask" => client.ask(Vec::new()).map(drop),
             "evict" => client.evict(Default::default(), 0).map(drop),
             "retire" => client.retire(),

@@ -484,6 +484,9 @@ fn requests() -> Vec<Seed> {
         }),
         request("open_link", |c| c.open_link()),
         request("ask", |c| c.ask(key())),
+        request("claim_address", |c| {
+            c.claim_address("network".into(), Default::default())
+        }),
         request("evict", |c| c.evict(Default::default(), 7)),
         request("retire", |c| c.retire()),
         request("forget_directories", |c| c.forget_directories()),
@@ -705,6 +708,7 @@ fn replies() -> Vec<Seed> {
         }),
         empty_reply("mark_committed"),
         empty_reply("open_link"),
+        empty_reply("claim_address"),
         reply("ask", TType::String, &|o| o.write_bytes(b"answer")),
         reply("evict", TType::I32, &|o| o.write_i32(7)),
         empty_reply("clear_tombstones"),

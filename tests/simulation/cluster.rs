@@ -385,8 +385,13 @@ impl Cluster {
     }
 
     /// Kills up to half of the nodes while there is no consensus. The others then settle with a gap, which awaits these
-    /// nodes. Under consensus they would not settle before the nodes had returned.
+    /// nodes. Under consensus they would not settle before the nodes had returned. The log always has consensus, and
+    /// closes the ranges of these nodes.
     pub fn leave_gap(&mut self, hosts: &[Host]) {
+        if *crate::seeds::ALL_ON_LOG {
+            self.kill_with_proof(hosts);
+            return sleep(ms(9_000));
+        }
         self.suspend_consensus();
         self.kill_with_proof(hosts);
         sleep(ms(9_000));

@@ -1,13 +1,11 @@
 //! `TableCatalog`: lists the keys of the holders' tables for the leader, while no frame is in flight.
 
 use std::cell::{Cell, RefCell};
-use std::time::Duration;
 
 use crate::base::budget::Reservation;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::Key;
 use crate::protocol::scan::pages::Priority;
-use crate::protocol::versions::written_at;
 use crate::redis::commands::key_state::KeyState;
 use crate::redis::commands::operation::procedure::{Catalog, KeyList, Keys, RingPage};
 use crate::redis::engine::ValueLimits;
@@ -102,21 +100,8 @@ impl Catalog for TableCatalog<'_> {
     }
 
     fn idle_time(&self, key: &[u8]) -> Outcome {
-        let (key, table) = (Key::new(key), &self.draft.local.table);
-        let time = if self.draft.epoch().held.contains(key.point) {
-            table.idle_time(key, self.draft.time)
-        } else {
-            let entry = self
-                .draft
-                .get(key)
-                .filter(|it| !it.has_expired(self.draft.time));
-            entry.map(|it| Duration::from_millis((self.draft.time - written_at(it.version)) as u64))
-        };
-        Ok(match time {
-            Some(mut time) if !self.flushed.get().has_key(key.bytes) => {
-                self.draft.add_reads(key, &mut time);
-                Reply::Integer(time.as_secs() as i64)
-            }
+        Ok(match self.draft.idle_time(Key::new(key)) {
+            Some(time) if !self.flushed.get().has_key(key) => Reply::Integer(time.as_secs() as i64),
             _ => Reply::Nil,
         })
     }

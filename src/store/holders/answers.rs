@@ -149,7 +149,7 @@ impl Answers {
             if !epoch.held.contains(key.point) {
                 return Err(not_held());
             }
-            let entry = self.local.table.read(key).map(|it| self.ship(it));
+            let entry = self.local.table.peek(key).map(|it| self.ship(it));
             bytes += entry.as_ref().map_or(0, |it| it.value.len());
             if bytes > PAGE_BYTES && !entries.is_empty() {
                 break;

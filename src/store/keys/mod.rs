@@ -37,6 +37,7 @@ use crate::protocol::placement::Key;
 use crate::protocol::transactions::{is_internal, is_record};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
+use crate::sys::Instant;
 
 pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
@@ -101,19 +102,26 @@ impl Keys {
         let local = &self.0.local;
         local.check_serving()?;
         keys.iter().try_for_each(|key| check_key(key.as_ref()))?;
-        let mut read = local.read();
+        let (mut read, deadline) = (local.read(), call_deadline());
         loop {
             match run::fetch(keys, |key| read.get(Key::new(key))) {
                 Ok(entries) => return entries,
-                Err(Obstacle::Tail(index)) => local.wait_until_applied(index, call_deadline())?,
+                Err(Obstacle::Tail(index)) => local.wait_until_applied(index, deadline)?,
                 Err(Obstacle::NeedsLeader) => break,
             }
             read = local.read_again(read.arrived);
         }
         let keys = keys.iter().map(|key| Bytes::new(key.as_ref()));
+        let request = Request::Fetch(keys.collect());
+        let fetch = || self.call::<Result<Vec<Fetched>, StoreError>>(&request);
+        // A read has no effect that could be unknown. A node that finds itself removed repeats it in the next epoch.
         let fetched =
-            self.call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect()));
-        // A read has no effect that could be unknown.
+            fetch().or_else(
+                |e| match e.may_have_taken_effect() && Instant::now() < deadline {
+                    true => fetch(),
+                    false => Err(e),
+                },
+            );
         let fetched = fetched.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))??;
         Ok(fetched.into_iter().map(Fetched::into_entry).collect())
     }

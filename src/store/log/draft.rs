@@ -107,7 +107,7 @@ impl<'a> Draft<'a> {
             Some(entry) => entry,
             // The tail may be being applied, but it does not touch this key.
             None if self.epoch().held.contains(key.point) => self.local.table.read(key),
-            None => self.foreign.get(key, self.applied),
+            None => self.foreign.get(key, self.applied, Some(self.time)),
         }
     }
 
@@ -259,11 +259,18 @@ impl<'a> Draft<'a> {
             .map_err(|e| self.foreign.fail(e))
     }
 
-    /// Lowers the idle time of a key to the shortest that another holder reports.
-    pub fn add_reads(&self, key: Key<'_>, idle: &mut Duration) {
-        self.foreign
-            .holders
-            .add_reads(self.epoch(), &mut [(key, idle)]);
+    /// Returns the time since a value was last used at any node. Call [`wait_for_tail`](Draft::wait_for_tail) first.
+    pub fn idle_time(&self, key: Key<'_>) -> Option<Duration> {
+        let mut idle = if self.epoch().held.contains(key.point) {
+            self.local.table.idle_time(key, self.time)?
+        } else {
+            let entry = self.foreign.get(key, self.applied, None);
+            let entry = entry.filter(|it| !it.has_expired(self.time))?;
+            Duration::from_millis((self.time - written_at(entry.version)) as u64)
+        };
+        let holders = &self.foreign.holders;
+        holders.add_reads(self.epoch(), &mut [(key, &mut idle)]);
+        Some(idle)
     }
 
     /// Sends a message to the Redis port of a member, when the frame commits.

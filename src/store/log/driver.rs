@@ -36,6 +36,7 @@ use crate::base::location::Location;
 use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::base::shutdown::Shutdown;
 use crate::node::Node;
+use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::types::CALL_TIMEOUT;
 use crate::store::consensus::Agreement;
@@ -442,6 +443,7 @@ impl Log {
         for note in &slice.mail.notes {
             match note {
                 Note::Changed(key) => local.hints.on_committed(key),
+                Note::Read(key) => local.table.inspect(Key::new(key), |_| ()),
                 Note::Snapshot(id) => local.snapshots.begin(
                     *id,
                     Snapshots::room(local.limits.memory, local.table.bytes()),

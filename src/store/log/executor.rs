@@ -14,7 +14,7 @@ use super::foreign::Foreign;
 use super::message::{Body, Language, Mail, Note};
 use super::mirror::Mirror;
 use super::room::Rooms;
-use crate::protocol::placement::KeyBytes;
+use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::types::call_deadline;
 use crate::store::consensus::layout::Seat;
 use crate::store::local::{Frame, Index, Local};
@@ -213,6 +213,11 @@ impl<'a> Executor<'a> {
             mail[*seat]
                 .notes
                 .extend(others.map(|key| Note::Changed(key.bytes.to_vec().into())));
+        }
+        for key in self.foreign.reads.take() {
+            let holder = self.foreign.epoch.first_holder(Key::new(&key));
+            let notes = &mut mail[holder.expect("the key is open")].notes;
+            notes.push(Note::Read(key.to_vec().into()));
         }
         if let Some((seat, bytes)) = self.rooms.refused.take() {
             mail[seat].notes.push(Note::Refused(bytes));

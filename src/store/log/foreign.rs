@@ -17,7 +17,7 @@ use crate::base::location::Location;
 use crate::base::refusal::StoreError;
 use crate::protocol::large::{Attachment, ChunkRequest, Content, ContentId, Link, Records, Source};
 use crate::protocol::placement::{Key, KeyBytes};
-use crate::protocol::versions::Entry;
+use crate::protocol::versions::{Entry, written_at};
 use crate::store::holders::{Answer, Holders, LOAN_TIME, Shipped, Topic, misfit};
 use crate::store::local::{Epoch, Index};
 use crate::sys::Instant;
@@ -31,8 +31,17 @@ const OVERHEAD: usize = 128;
 /// The most bytes of keys in one question.
 const QUESTION_BYTES: usize = 256 << 10;
 
-/// None stands for a key without a value.
-type Generation = HashMap<KeyBytes, Option<Entry>, RandomState>;
+/// A holder hears of the reads of a key at most once in this many milliseconds.
+const READ_NOTE_MS: i64 = 1_000;
+
+struct Cached {
+    /// None stands for a key without a value.
+    entry: Option<Entry>,
+    /// The cluster time at which the key was last written, or at which a read was last noted.
+    used_at: i64,
+}
+
+type Generation = HashMap<KeyBytes, Cached, RandomState>;
 
 #[derive(Default)]
 struct Cache {
@@ -42,11 +51,11 @@ struct Cache {
 }
 
 impl Cache {
-    fn get(&mut self, key: &[u8]) -> Option<Option<Entry>> {
-        if let Some(entry) = self.old.remove(key) {
-            self.insert(key, entry);
+    fn get(&mut self, key: &[u8]) -> Option<&mut Cached> {
+        if let Some(cached) = self.old.remove(key) {
+            self.insert(key, cached.entry);
         }
-        self.young.get(key).cloned()
+        self.young.get_mut(key)
     }
 
     fn insert(&mut self, key: &[u8], entry: Option<Entry>) {
@@ -54,11 +63,9 @@ impl Cache {
             OVERHEAD + key.len() + entry.as_ref().map_or(0, Entry::value_len)
         };
         self.young_bytes += size(&entry);
-        self.young_bytes -= self
-            .young
-            .insert(key.into(), entry)
-            .as_ref()
-            .map_or(0, size);
+        let used_at = entry.as_ref().map_or(0, |it| written_at(it.version));
+        let replaced = self.young.insert(key.into(), Cached { entry, used_at });
+        self.young_bytes -= replaced.map_or(0, |it| size(&it.entry));
     }
 }
 
@@ -66,6 +73,8 @@ pub(super) struct Foreign {
     pub holders: Arc<Holders>,
     pub epoch: Arc<Epoch>,
     cache: RefCell<Cache>,
+    /// The keys of whose reads the next frame tells a holder. It would otherwise evict them as unused.
+    pub reads: RefCell<Vec<KeyBytes>>,
     /// When the oldest large value that may still be in use was fetched.
     borrowed_at: Cell<Option<Instant>>,
     has_failed: Arc<AtomicBool>,
@@ -77,6 +86,7 @@ impl Foreign {
             holders,
             epoch,
             cache: RefCell::default(),
+            reads: RefCell::default(),
             borrowed_at: Cell::new(None),
             has_failed: Arc::default(),
         }
@@ -94,10 +104,18 @@ impl Foreign {
         error
     }
 
-    /// Returns the entry of a key after the frame `applied`. It may block.
-    pub fn get(&self, key: Key<'_>, applied: Index) -> Option<Entry> {
+    /// Returns the entry of a key after the frame `applied`. With a time, this counts as a read. It may block.
+    pub fn get(&self, key: Key<'_>, applied: Index, read_at: Option<i64>) -> Option<Entry> {
         self.fetch(vec![key], applied);
-        self.cache.borrow_mut().get(key.bytes).flatten()
+        let mut cache = self.cache.borrow_mut();
+        let Cached { entry, used_at } = cache.get(key.bytes)?;
+        if let Some(time) =
+            read_at.filter(|time| entry.is_some() && time - *used_at >= READ_NOTE_MS)
+        {
+            *used_at = time;
+            self.reads.borrow_mut().push(key.bytes.into());
+        }
+        entry.clone()
     }
 
     /// Brings keys into the cache, with as few calls as it can.

@@ -52,6 +52,8 @@ pub(crate) struct Mail {
 pub(crate) enum Note {
     /// The frame changes this key, which is not in the slice.
     Changed(ByteBuf),
+    /// The leader has read this key from its cache.
+    Read(ByteBuf),
     /// The snapshot with this id begins.
     Snapshot(i64),
     /// A write has been refused that needed this much of the member's memory.

@@ -141,6 +141,11 @@ impl Table {
         self.look_up(key).map(|held| held.entry)
     }
 
+    /// Works like [`read`](Table::read), but does not count as a use of the key.
+    pub(crate) fn peek(&self, key: Key<'_>) -> Option<Entry> {
+        self.stripe(stripe_of(key)).find(key).map(|row| row.entry())
+    }
+
     /// Returns the entry for `key`, and whether it is committed.
     pub fn look_up(&self, key: Key<'_>) -> Option<Held> {
         self.look_up_with(key, |row| row.entry())

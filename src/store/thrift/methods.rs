@@ -394,6 +394,11 @@ impl StoreSyncHandler for LogStore {
         ))
     }
 
+    fn handle_claim_address(&self, network: String, store: wire::NodeStats) -> thrift::Result<()> {
+        self.rivals.on_address_claimed(&network, &store);
+        Ok(())
+    }
+
     fn handle_list_keys(
         &self,
         prefix: Vec<u8>,

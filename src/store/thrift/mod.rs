@@ -70,7 +70,7 @@ impl BaseHandler for LogStore {
     }
 
     fn member_methods(&self) -> Vec<String> {
-        service_chain(&["report", "open_link", "ask"])
+        service_chain(&["report", "open_link", "ask", "claim_address"])
     }
 
     fn local_methods(&self) -> Vec<String> {

@@ -24,7 +24,8 @@ pub(crate) const METHODS: [(Right<'static>, &str); 4] = [
         Right::Node,
         "replicate wait_until_finished recall_writes fetch_as_owner wait_as_owner wait_for_commits report \
          rebalance_status pull pull_writes count_keys scan_from take_turn end_turn deliver finish_writes \
-         clear_tombstones vet evict idle_times mark_committed take_turns end_turns read_chunk open_link ask",
+         clear_tombstones vet evict idle_times mark_committed take_turns end_turns read_chunk open_link ask \
+         claim_address",
     ),
 ];
 

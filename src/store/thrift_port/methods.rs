@@ -514,6 +514,14 @@ impl StoreSyncHandler for StoreHandler {
         Err(NOT_ON_LOG.into())
     }
 
+    fn handle_claim_address(
+        &self,
+        _network: String,
+        _store: wire::NodeStats,
+    ) -> thrift::Result<()> {
+        Err(NOT_ON_LOG.into())
+    }
+
     fn handle_ask(&self, _question: Vec<u8>) -> thrift::Result<Vec<u8>> {
         Err(NOT_ON_LOG.into())
     }

@@ -108,6 +108,7 @@ impl BaseHandler for StoreHandler {
             "mark_committed",
             "open_link",
             "ask",
+            "claim_address",
         ])
     }
 

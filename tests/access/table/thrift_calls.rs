@@ -210,6 +210,7 @@ impl<'a> Calls<'a> {
             // This commits the copy from `replicate`, which comes earlier in the table.
             "mark_committed" => done(node.mark_committed(peer, SEQUENCE + 1))?,
             "open_link" => is_not_on_log(node.open_link())?,
+            "claim_address" => is_not_on_log(node.claim_address(String::new(), Default::default()))?,
             "ask" => is_not_on_log(node.ask(Vec::new()))?,
             "wait_until_finished" => node.wait_until_finished(generation, 1)?,
             "recall_writes" => node.recall_writes(vec![id])? == [WriteResult::new(0, false, None, false, None, None)],

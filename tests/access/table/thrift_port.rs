@@ -35,7 +35,7 @@ const THRIFT: Table = &[
     (NODES, "replicate, mark_committed, recall_writes, fetch_as_owner, wait_as_owner, wait_for_commits"),
     (NODES, "report, rebalance_status, pull, pull_writes, count_keys, scan_from, take_turn, end_turn, deliver"),
     (NODES, "finish_writes, clear_tombstones, vet, evict, idle_times, wait_until_finished"),
-    (NODES, "take_turns, end_turns, open_link, ask, update_many with a step"),
+    (NODES, "take_turns, end_turns, open_link, ask, claim_address, update_many with a step"),
     (NODES, "read_chunk, update_many with a link"),
 ];
 

@@ -1403,4 +1403,10 @@ service Store extends locator.Locator {
     void open_link(),
     /** On the log: reads rows for the leader or for a new replica. Both sides use the encoding of the log. */
     binary ask(1: binary question) throws (1: Refused refused),
+    /**
+     * On the log: says that another store has a member at the address of the called node, which may then stop as a
+     * second store. The caller is a data directory that refuses to join. Of `store`, only the id, the era and the
+     * number of voters are set.
+     */
+    void claim_address(1: string network, 2: NodeStats store),
 }

@@ -750,6 +750,19 @@ class Iface(thrifty_p2p.gen.locator.Locator.Iface):
         """
         pass
 
+    def claim_address(self, network, store):
+        """
+        On the log: says that another store has a member at the address of the called node, which may then stop as a
+        second store. The caller is a data directory that refuses to join. Of `store`, only the id, the era and the
+        number of voters are set.
+
+        Parameters:
+         - network
+         - store
+
+        """
+        pass
+
 
 class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
     def __init__(self, iprot, oprot=None):
@@ -3051,6 +3064,42 @@ class Client(thrifty_p2p.gen.locator.Locator.Client, Iface):
             raise result.refused
         raise TApplicationException(TApplicationException.MISSING_RESULT, "ask failed: unknown result")
 
+    def claim_address(self, network, store):
+        """
+        On the log: says that another store has a member at the address of the called node, which may then stop as a
+        second store. The caller is a data directory that refuses to join. Of `store`, only the id, the era and the
+        number of voters are set.
+
+        Parameters:
+         - network
+         - store
+
+        """
+        self.send_claim_address(network, store)
+        self.recv_claim_address()
+
+    def send_claim_address(self, network, store):
+        self._oprot.writeMessageBegin('claim_address', TMessageType.CALL, self._seqid)
+        args = claim_address_args()
+        args.network = network
+        args.store = store
+        args.write(self._oprot)
+        self._oprot.writeMessageEnd()
+        self._oprot.trans.flush()
+
+    def recv_claim_address(self):
+        iprot = self._iprot
+        (fname, mtype, rseqid) = iprot.readMessageBegin()
+        if mtype == TMessageType.EXCEPTION:
+            x = TApplicationException()
+            x.read(iprot)
+            iprot.readMessageEnd()
+            raise x
+        result = claim_address_result()
+        result.read(iprot)
+        iprot.readMessageEnd()
+        return
+
 
 class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
     def __init__(self, handler):
@@ -3115,6 +3164,7 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
         self._processMap["mark_committed"] = Processor.process_mark_committed
         self._processMap["open_link"] = Processor.process_open_link
         self._processMap["ask"] = Processor.process_ask
+        self._processMap["claim_address"] = Processor.process_claim_address
         self._on_message_begin = None
 
     def on_message_begin(self, func):
@@ -4645,6 +4695,29 @@ class Processor(thrifty_p2p.gen.locator.Locator.Processor, Iface, TProcessor):
             msg_type = TMessageType.EXCEPTION
             result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
         oprot.writeMessageBegin("ask", msg_type, seqid)
+        result.write(oprot)
+        oprot.writeMessageEnd()
+        oprot.trans.flush()
+
+    def process_claim_address(self, seqid, iprot, oprot):
+        args = claim_address_args()
+        args.read(iprot)
+        iprot.readMessageEnd()
+        result = claim_address_result()
+        try:
+            self._handler.claim_address(args.network, args.store)
+            msg_type = TMessageType.REPLY
+        except TTransport.TTransportException:
+            raise
+        except TApplicationException as ex:
+            logging.exception('TApplication exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = ex
+        except Exception:
+            logging.exception('Unexpected exception in handler')
+            msg_type = TMessageType.EXCEPTION
+            result = TApplicationException(TApplicationException.INTERNAL_ERROR, 'Internal error')
+        oprot.writeMessageBegin("claim_address", msg_type, seqid)
         result.write(oprot)
         oprot.writeMessageEnd()
         oprot.trans.flush()
@@ -7586,6 +7659,43 @@ all_structs.append(ask_result)
 ask_result.thrift_spec = (
     (0, TType.STRING, 'success', 'BINARY', None, ),  # 0
     (1, TType.STRUCT, 'refused', [Refused, None], None, ),  # 1
+)
+
+
+class claim_address_args(TBase):
+    """
+    Attributes:
+     - network
+     - store
+
+    """
+    thrift_spec = None
+
+    __slots__ = (
+        'network',
+        'store',
+    )
+
+
+    def __init__(self, network = None, store = None,):
+        self.network = network
+        self.store = store
+all_structs.append(claim_address_args)
+claim_address_args.thrift_spec = (
+    None,  # 0
+    (1, TType.STRING, 'network', 'UTF8', None, ),  # 1
+    (2, TType.STRUCT, 'store', [NodeStats, None], None, ),  # 2
+)
+
+
+class claim_address_result(TBase):
+    thrift_spec = None
+
+    __slots__ = (
+    )
+
+all_structs.append(claim_address_result)
+claim_address_result.thrift_spec = (
 )
 fix_spec(all_structs)
 del all_structs
