@@ -85,6 +85,7 @@ enum Health {
 
 impl Sentinel {
     pub fn new(
+        store: &Engine,
         name: String,
         address: Location,
         run_id: String,
@@ -95,7 +96,7 @@ impl Sentinel {
             address,
             run_id,
             sentinel_port,
-            pauses: Pauses::new(),
+            pauses: Pauses::new(store.log().is_some()),
             knowledge: Mutex::default(),
         }
     }

@@ -9,20 +9,27 @@ use crate::sys::Instant;
 
 /// No failover follows a shorter pause.
 const MIN_PAUSE_MS: u64 = 3_000;
+const MIN_PAUSE_ON_LOG_MS: u64 = 1_000;
 
 /// For this long after a pause, the port may still be accepting the connections that were made during the pause.
 const BACKLOG_MS: u64 = 300;
 
 pub(crate) struct Pauses {
     start: Instant,
+    min_pause_ms: u64,
     /// These count the milliseconds from the start.
     last_tick: AtomicU64,
     stale_until: AtomicU64,
 }
 
 impl Pauses {
-    pub(super) fn new() -> Pauses {
+    pub(super) fn new(is_on_log: bool) -> Pauses {
         Pauses {
+            min_pause_ms: if is_on_log {
+                MIN_PAUSE_ON_LOG_MS
+            } else {
+                MIN_PAUSE_MS
+            },
             start: Instant::now(),
             last_tick: AtomicU64::new(0),
             stale_until: AtomicU64::new(0),
@@ -47,6 +54,6 @@ impl Pauses {
     }
 
     fn is_overdue(&self, now: u64) -> bool {
-        now >= self.last_tick.load(SeqCst) + MIN_PAUSE_MS
+        now >= self.last_tick.load(SeqCst) + self.min_pause_ms
     }
 }

@@ -89,6 +89,7 @@ impl Service {
             .unwrap_or_else(|| default_address(&store, bound));
         let sentinel = settings.sentinel_name.clone().map(|name| {
             Arc::new(Sentinel::new(
+                &store,
                 name,
                 address,
                 run_id.clone(),

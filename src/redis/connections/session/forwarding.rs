@@ -148,7 +148,10 @@ impl Session {
             (Some(reading), result) => reading.failure = result.err(),
             (None, Ok(reply)) => forwarder.accept(reply),
             (None, Err(error)) => {
-                let why = format!("the leader has not heard of its wait or subscription: {error}");
+                let why = format!("the leader has not answered: {error}");
+                // The clients of a Sentinel look for the next master only when they lose their connections.
+                let must_fail_over =
+                    self.client.service.sentinel.is_some() && error.may_have_taken_effect();
                 let losses = forwarder.fail(error, &self.client, &mut self.output);
                 if losses.has_lost_watch {
                     self.transaction.fail_watch();
@@ -157,7 +160,7 @@ impl Session {
                     self.transaction.forget_watched();
                 }
                 // Workers and subscribers reconnect by themselves, but many exit after an error reply.
-                if losses.must_close {
+                if losses.must_close || must_fail_over {
                     forwarder.clear();
                     // The output may confirm a subscription that has not committed.
                     self.output = Output::default();
