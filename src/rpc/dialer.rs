@@ -225,7 +225,7 @@ impl Dialer {
 
     /// Works like [`open`](Dialer::open), but tunnels through another node while the link to `location`
     /// is cut. A direct connection is passed to `before_handshake` as soon as the peer's host has accepted it.
-    pub(super) fn open_by_detour(
+    pub(crate) fn open_by_detour(
         &self,
         timeouts: Timeouts,
         location: &Location,

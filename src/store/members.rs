@@ -90,6 +90,8 @@ struct State {
     /// The number of nodes that must meet before this node founds a store. None if it must join one.
     founders: Option<usize>,
     joined_at: Option<Instant>,
+    /// A node with a store that this node has met before it had a configuration. That node may return with the keys.
+    met_store: Option<Location>,
     /// The processes that an operator has declared gone.
     declared: Vec<ProcessId>,
     wait: Option<Wait>,
@@ -160,7 +162,11 @@ impl Members {
             if self.has_lost_votes {
                 return Some(Wait::Votes);
             }
-            let (met, needed) = (self.node.ring().len(), self.state.lock().founders?);
+            let (ring, state) = (self.node.ring(), self.state.lock());
+            let (met, needed) = (ring.len(), state.founders?);
+            if let Some(holder) = state.met_store.clone().filter(|it| !ring.contains(it)) {
+                return Some(Wait::Holders(vec![holder]));
+            }
             return (met < needed).then_some(Wait::Founders { met, needed });
         };
         match &status.obstacle {
@@ -287,11 +293,18 @@ impl Host for Members {
     }
 
     fn claim(&self) -> Option<Arc<Claim>> {
-        Some(self.log.claim())
+        let mut claim = self.log.claim();
+        if claim.epoch.is_none() && self.state.lock().met_store.is_some() {
+            Arc::make_mut(&mut claim).has_met_store = true;
+        }
+        Some(claim)
     }
 
     // The claims name their stores, so the consensus itself ignores the nodes of another one.
-    fn check_store_of(&self, _: &Location) -> Result<(), Error> {
+    fn check_store_of(&self, peer: &Location) -> Result<(), Error> {
+        if self.agreement.lease_status().is_none() {
+            self.state.lock().met_store = Some(peer.clone());
+        }
         Ok(())
     }
 
@@ -311,7 +324,12 @@ impl Host for Members {
 
     fn declare_gone(&self, location: &Location) -> bool {
         let Some(status) = self.agreement.lease_status() else {
-            return false;
+            return self
+                .state
+                .lock()
+                .met_store
+                .take_if(|it| it == location)
+                .is_some();
         };
         let gone = Vec::from_iter(
             status

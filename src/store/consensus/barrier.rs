@@ -301,7 +301,6 @@ impl<'a> Barrier<'a> {
             (
                 candidate.offer.has_redis && !candidate.member.is_leaving,
                 !candidate.member.is_leaving,
-                !candidate.offer.has_cut_link,
                 !candidate.share.held.is_empty(),
                 // A process that has been running has the scripts of the Redis clients.
                 self.current.contains(&candidate.member.node),

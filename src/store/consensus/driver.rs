@@ -207,7 +207,8 @@ impl Consensus {
         // The era of a new store ranks above the saved era, and would replace the votes of this node's own store.
         let is_other_era =
             |own: Arc<LeaseStatus>| own.configuration.id.founder != report.configuration_id.founder;
-        if (report.configuration.is_some() || report.holds_store)
+        let has_log = report.claim.as_ref().is_some_and(|it| it.epoch.is_some());
+        if (report.configuration.is_some() || report.holds_store || has_log)
             // Mutation: `self.agreement.lease_status().is_none_or(is_other_era)` → `false`
             // fails `neither_writes_nor_votes`.
             && self.agreement.lease_status().is_none_or(is_other_era)

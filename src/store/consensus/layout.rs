@@ -143,6 +143,8 @@ pub struct Claim {
     pub stage: Stage,
     /// Grows with each change of those two, while the process runs.
     pub revision: u64,
+    /// True if the node has no epoch, but has met a node that has one. It then takes no part in founding a store.
+    pub has_met_store: bool,
     pub offer: Offer,
 }
 
@@ -153,8 +155,6 @@ pub struct Offer {
     pub replicas: Option<usize>,
     /// Only a node with a Redis port can run Redis commands.
     pub has_redis: bool,
-    /// True if it reaches some member only through a third one. A leader needs a link to each.
-    pub has_cut_link: bool,
     /// What its Sentinel tells the others about itself, if it has one.
     pub sentinel: Option<String>,
 }

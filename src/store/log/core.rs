@@ -229,13 +229,18 @@ impl<C> Core<C> {
         }
     }
 
-    /// Sends requests to the leader, or keeps them for the next epoch.
+    /// Takes requests. They go to the leader with the next [`send`](Core::send), link or epoch.
     pub fn submit(&mut self, requests: impl IntoIterator<Item = (Language, Body, Patience<C>)>) {
         let (now, origin) = (self.member.now, &mut self.member.origin);
         for (language, body, patience) in requests {
             origin.add(language, body, patience, now);
         }
+    }
+
+    /// Sends the new requests, if there is a leader.
+    pub fn send(&mut self) {
         match &mut self.role {
+            _ if !self.member.origin.has_new() => (),
             Role::Leader(leader) => leader.take_own(&mut self.member),
             Role::Follower(follower) => follower.forward(&mut self.member),
             Role::Sealed => (),

@@ -260,7 +260,22 @@ impl Log {
         }
         let requests = requests.into_iter();
         let requests = requests.map(|(body, patience)| (language, body, patience));
-        self.step(|state| state.core.submit(requests));
+        self.step(|state| {
+            state.core.submit(requests);
+            self.send_requests(state);
+        });
+    }
+
+    /// A node without a lease may have been removed, as after a pause. It would never learn the fate of a request that
+    /// it sent now, so it keeps them until it has a lease or a new epoch.
+    fn send_requests(&self, state: &mut State) {
+        if state
+            .epoch
+            .as_ref()
+            .is_some_and(|it| self.local.has_lease(it))
+        {
+            state.core.send();
+        }
     }
 
     /// Sends a request to the leader, and returns its reply. Blocks for about [`CALL_TIMEOUT`] at most.

@@ -76,9 +76,10 @@ impl Link {
         }))
     }
 
-    /// Opens a link to the leader. Blocks for a few seconds at most.
+    /// Opens a link to the leader, through a tunnel if the direct way is cut. Blocks for a few seconds at most.
     pub fn dial(dialer: &Dialer, leader: &Location) -> Result<Arc<Link>, Error> {
-        let (mut stream, mut bytes) = (dialer.open(PEER_TIMEOUTS, leader)?, opening(CALL));
+        let mut stream = dialer.open_by_detour(PEER_TIMEOUTS, leader, |_| ())?;
+        let mut bytes = opening(CALL);
         let failed = |e: io::Error| Error::of_call(leader, e.into());
         stream.write_all(&bytes, SILENCE).map_err(failed)?;
         stream.read_exact(&mut bytes).map_err(failed)?;

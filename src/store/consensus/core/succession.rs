@@ -29,7 +29,10 @@ impl Core {
         for location in &self.view.founders {
             let mut reports = plan.reports.iter();
             let report = reports.find(|it| it.sender.node.location == *location)?;
-            let claim = report.claim.as_ref().filter(|it| it.epoch.is_none())?;
+            let claim = report
+                .claim
+                .as_ref()
+                .filter(|it| it.epoch.is_none() && !it.has_met_store)?;
             members.push(report.sender.clone());
             offers.push(claim.offer.clone());
         }

@@ -77,6 +77,12 @@ impl<C> Origin<C> {
         });
     }
 
+    pub fn has_new(&self) -> bool {
+        self.open
+            .back()
+            .is_some_and(|it| it.request.sequence > self.sent)
+    }
+
     /// Returns the requests that have not been sent, and before them the last open one that has, or 0.
     pub fn send_new(&mut self) -> (Sequence, Vec<Request>) {
         let sent = mem::replace(&mut self.sent, self.last);

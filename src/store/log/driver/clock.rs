@@ -1,10 +1,12 @@
 //! Does what is due at each tick: it ends overdue waits, sends heartbeats, and watches the disk and the other members.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Log, TICK};
 use crate::base::error::Error;
+use crate::base::location::Location;
 use crate::store::log::message::Message;
 
 /// The ticks between two heartbeats on a link.
@@ -16,13 +18,14 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 impl Log {
     pub(super) fn keep_time(self: &Arc<Self>) {
         // A pause of the process adds no ticks, and so does not count against the disk.
-        let mut busy_ticks = 0;
+        let (mut busy_ticks, mut cut_links) = (0, Vec::new());
         for tick in 0.. {
             if self.stopped.wait_for(TICK) {
                 return;
             }
             let links = self.step(|state| {
                 state.core.tick();
+                self.send_requests(state);
                 Vec::from_iter(state.links.values().cloned())
             });
             self.local.tick();
@@ -32,7 +35,7 @@ impl Log {
                 self.node.set_disk_full(disk.full(&self.local).is_some());
             }
             self.report_room();
-            self.avoid_cut_links();
+            self.reroute(&mut cut_links);
             for laggard in &self.laggards() {
                 self.node.request_review(laggard);
                 if tick % HEARTBEAT_TICKS == 0 {
@@ -58,19 +61,20 @@ impl Log {
         }
     }
 
-    /// Ends the epoch if this node leads it, and one of its links has been cut since it was chosen.
-    fn avoid_cut_links(&self) {
-        let has_cut_link = !self.node.cut_links().is_empty();
-        if has_cut_link != self.claim().offer.has_cut_link {
-            self.change_offer(|offer| offer.has_cut_link = has_cut_link);
-        }
-        if let Some(epoch) = self
-            .local
-            .epoch()
-            .filter(|it| has_cut_link && it.seat == Some(it.layout.leader))
-            && !epoch.layout.offers[epoch.layout.leader].has_cut_link
-        {
-            self.step_in(&epoch, |state| state.core.seal());
+    /// Closes the links whose routes have changed since `known` were the cut ones. They are then dialed again, through
+    /// a tunnel or directly.
+    fn reroute(&self, known: &mut Vec<Location>) {
+        let before = mem::replace(known, self.node.cut_links());
+        let state = self.state.lock();
+        for (seat, link) in &state.links {
+            let peer = state
+                .epoch
+                .as_ref()
+                .expect("a link has an epoch")
+                .location(*seat);
+            if before.contains(peer) != known.contains(peer) {
+                link.close();
+            }
         }
     }
 }

@@ -26,6 +26,7 @@ impl Log {
             epoch: state.core.standing().epoch,
             stage: state.core.stage(&wanted(state)),
             revision: state.core.revision(),
+            has_met_store: false,
             offer: self.claim.load().offer.clone(),
         };
         *self.claim.swap(Arc::new(claim.clone())) != claim

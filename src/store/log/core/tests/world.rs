@@ -167,6 +167,7 @@ impl World {
                 Arc::new(vec![write].into()),
                 Patience::Limited(write),
             )]);
+            core.send();
             self.take_outputs(node);
         }
     }
