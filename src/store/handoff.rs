@@ -33,8 +33,9 @@ const IDLE_TIME: Duration = Duration::from_mins(10);
 
 struct Handoff<'a> {
     store: &'a LogStore,
-    /// The epoch in which the node was asked to leave, and its keys at that time.
+    /// The epoch in which the node was asked to leave, and its ranges and keys at that time.
     first: Arc<Epoch>,
+    held: Ranges,
     keys: usize,
 }
 
@@ -45,16 +46,22 @@ impl LogStore {
     /// Fails if the node gives up while it may have the only copies of some keys.
     pub fn leave(&self) -> Result<(), Error> {
         let first = self.local().epoch();
-        let keys = self.local().table.keys();
+        let (held, keys) = (self.held(), self.local().table.keys());
         self.node.leave();
         first.map_or(Ok(()), |first| {
             Handoff {
                 store: self,
                 first,
+                held,
                 keys,
             }
             .wait()
         })
+    }
+
+    /// Returns the ranges that this node has. A node that has restarted has them before it serves them.
+    fn held(&self) -> Ranges {
+        self.log.end().standing.held
     }
 
     /// Says what would be lost if the process exited now.
@@ -94,10 +101,15 @@ impl Handoff<'_> {
                 Some(Wait::SecondStore) => {
                     return self.give_up("this node belongs to a second store");
                 }
-                _ if epoch.seat.is_none() && epoch.closed.overlaps(&self.first.held) => {
+                _ if epoch.seat.is_none() && epoch.closed.overlaps(&self.held) => {
                     return self.give_up("the other members have continued without this node");
                 }
-                _ if epoch.held.is_empty() && epoch.seat != Some(epoch.layout.leader) => break,
+                _ if epoch.held.is_empty()
+                    && store.held().is_empty()
+                    && epoch.seat != Some(epoch.layout.leader) =>
+                {
+                    break;
+                }
                 _ if status.is_irreplaceable && self.is_durable() => {
                     warn!(
                         "skipping the handoff, because too few nodes are in reach; the data directory keeps its keys, \
@@ -205,7 +217,7 @@ impl Handoff<'_> {
             .filter(|(at, _)| is_reached(at));
         let is_on_its_own = wait == Some(Wait::SecondStore)
             || (wait == Some(Wait::OutOfService) && !self.is_durable());
-        is_on_its_own || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&first.held)
+        is_on_its_own || !Ranges::from_iter(others.map(|(_, it)| &it.held)).covers(&self.held)
     }
 
     fn is_durable(&self) -> bool {

@@ -37,7 +37,6 @@ use crate::protocol::placement::Key;
 use crate::protocol::transactions::{is_internal, is_record};
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
-use crate::sys::Instant;
 
 pub(crate) use self::eviction::evict;
 pub(crate) use self::expiry::sweep;
@@ -112,16 +111,9 @@ impl Keys {
             read = local.read_again(read.arrived);
         }
         let keys = keys.iter().map(|key| Bytes::new(key.as_ref()));
-        let request = Request::Fetch(keys.collect());
-        let fetch = || self.call::<Result<Vec<Fetched>, StoreError>>(&request);
-        // A read has no effect that could be unknown. A node that finds itself removed repeats it in the next epoch.
         let fetched =
-            fetch().or_else(
-                |e| match e.may_have_taken_effect() && Instant::now() < deadline {
-                    true => fetch(),
-                    false => Err(e),
-                },
-            );
+            self.call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect()));
+        // A read has no effect that could be unknown.
         let fetched = fetched.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))??;
         Ok(fetched.into_iter().map(Fetched::into_entry).collect())
     }

@@ -263,6 +263,10 @@ impl Network for Keys {
             .map_or_else(|| Placement::new([]), |it| Placement::clone(&it.placement))
     }
 
+    fn reaches_members(&self) -> bool {
+        self.0.local.check_serving().is_ok()
+    }
+
     fn call<T>(
         &self,
         member: &Location,
