@@ -7,6 +7,7 @@ use crate::kernel::Link::Drops;
 use crate::kernel::{Host, address_of, eventually, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
+use crate::seeds::ALL_ON_LOG;
 use crate::story::{allow_forks, has_logged, hosts_that_logged};
 
 const IS_RUNNING: &str = "belongs to a node that is already running at";
@@ -177,6 +178,10 @@ fn a_backup_is_restored_as_a_separate_cluster() {
         (1..=3).for_each(|host| cluster.start(host));
         cluster.settle();
         let options = format!("--restore-as drill {options}");
+        // On the log, both clusters go on counting from the same epoch.
+        if *ALL_ON_LOG {
+            allow_forks();
+        }
         for is_restart in [false, true] {
             copies
                 .clone()

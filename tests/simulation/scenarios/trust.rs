@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use thrifty_p2p::client::RingClient;
 use thrifty_p2p::locator::{TBaseSyncClient, TLocatorSyncClient};
 
-use crate::cluster::{Cluster, call, client, location};
+use crate::cluster::{Cluster, call, client, location, stats};
 use crate::kernel::{self, Host, Link, address_of, eventually, ms, sleep};
 use crate::run::simulate;
 use crate::story::has_logged;
@@ -121,7 +121,8 @@ fn after_a_full_stop_a_node_accepts_the_voters_and_keeps_a_list_that_it_adopted_
 
         cluster.start_with(1, &own);
         cluster.start_with(3, &peers(&[1]));
-        assert!(eventually(ms(10_000), || has_logged(3, "/32, which")
+        assert!(eventually(ms(10_000), || stats(3).is_some()
+            && has_logged(3, "/32, which")
             && !accepts(3, OTHER)));
         sleep(ms(2_000));
         [1, 3].into_iter().for_each(|host| cluster.cut_power(host));
