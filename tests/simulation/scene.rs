@@ -50,13 +50,6 @@ pub fn owners<const N: usize>(key: &str) -> [Host; N] {
     })
 }
 
-/// The same, but from the host that orders the key's writes on. On the log, that is the first host.
-pub fn writers<const N: usize>(key: &str) -> [Host; N] {
-    let mut hosts = owners::<N>(key);
-    hosts.sort_by_key(|host| *ALL_ON_LOG && *host != 1);
-    hosts
-}
-
 /// The hosts of the next call of that method, which must come.
 pub fn next_call(method: &'static str) -> (Host, Host) {
     wait_for_call(method, ms(20_000)).unwrap_or_else(|| panic!("nobody calls {method}"))

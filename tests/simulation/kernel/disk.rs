@@ -37,7 +37,7 @@ pub enum Health {
     Failing,
     /// The next one does. Later ones succeed.
     FailingOnce,
-    /// A sync of rows or frames returns without having done anything. No store survives that.
+    /// A sync of rows returns without having done anything. No store survives that.
     Lying,
     /// Less than the reserve is free.
     Full,
@@ -182,15 +182,10 @@ impl Disk {
     pub fn sync(&self, file: &File) -> io::Result<()> {
         let path = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         if !path.is_dir() {
-            let is_journal = fs::read_link(&path)?
-                .to_string_lossy()
-                .contains("/journal-");
             let file = File::open(path)?;
             let bytes = bytes_of(&file);
             self.wait_for_sync()?;
-            if !(is_journal && self.health() == Health::Lying) {
-                self.synced().contents.insert(inode(&file), (file, bytes));
-            }
+            self.synced().contents.insert(inode(&file), (file, bytes));
         } else if path.join("lock").exists() {
             let (names, began) = (small_files(&path), now());
             self.wait_for_sync()?;

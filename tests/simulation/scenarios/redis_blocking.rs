@@ -11,7 +11,7 @@ use super::redis_crowds::{cluster_of, keys_at};
 use crate::cluster::Cluster;
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
-use crate::scene::{next_call, owners, writers};
+use crate::scene::{next_call, owners};
 
 /// A wake-up within this time does not come from the renewal of a request for a notice.
 const PROMPTLY: Duration = ms(1_500);
@@ -176,7 +176,7 @@ fn nothing_is_popped_for_a_client_that_leaves_while_its_key_is_read() {
 fn an_item_is_put_back_if_its_client_leaves_during_the_pop() {
     simulate_seeds(4, |seed| {
         let cluster = cluster_of(3, "");
-        let [primary, slow, host] = writers("q");
+        let [primary, slow, host] = owners("q");
         for (fill, pop, read) in [
             (
                 "RPUSH q a b c",
@@ -232,7 +232,7 @@ fn a_timeout_does_not_overtake_a_pop() {
 fn a_pop_whose_outcome_is_unknown_gets_an_error_and_not_nil() {
     simulate(2, || {
         let cluster = cluster_of(3, "");
-        let [primary, _, host] = writers("q");
+        let [primary, _, host] = owners("q");
         call(host, "RPUSH q x");
         for method in ["write_as_primary", "update_as_primary"] {
             cluster.spoil(&[host], &[primary], Link::DelaysCalls(method, ms(60_000)));
