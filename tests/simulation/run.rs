@@ -29,6 +29,9 @@ const LONG_REAL_TIME: Duration = Duration::from_mins(15);
 /// The scenarios of the default engine that run a second time on the log, one for each of its features.
 const ALSO_ON_LOG: &str = include_str!("also_on_log.txt");
 
+/// The scenarios about mechanisms that the log does not have.
+const NOT_ON_LOG: &str = include_str!("not_on_log.txt");
+
 /// The processors that no run uses. Threads hand over much faster on one than between two.
 static FREE: LazyLock<Mutex<Vec<usize>>> = LazyLock::new(|| {
     let allowed = sched_getaffinity(Pid::this()).unwrap();
@@ -76,8 +79,15 @@ pub fn simulate_seeds(seeds: u64, scenario: impl FnOnce(u64)) {
 
 fn run_on_engines(count: u64, scenario: Scenario<'_>) {
     let (test, seeds) = (test_name(), seeds::chosen(&test_name(), count));
+    let is_in = |list: &str| {
+        list.lines()
+            .any(|name| !name.is_empty() && test.ends_with(name))
+    };
+    if *seeds::ALL_ON_LOG && is_in(NOT_ON_LOG) {
+        return println!("left out: the log lacks what it tests");
+    }
     assert_all_pass(run_seeds(seeds.clone(), scenario), "");
-    if ALSO_ON_LOG.lines().any(|name| test.ends_with(name)) {
+    if is_in(ALSO_ON_LOG) && !*seeds::ALL_ON_LOG {
         assert_all_pass(run_children(&seeds, true), "SIMULATION_ON_LOG=1 ");
     }
 }
@@ -100,7 +110,8 @@ fn assert_all_pass(runs: Vec<Run>, variables: &str) {
         let (count, test) = (broken.len(), test_name());
         let long = amount("", "LONG_TESTS=1 ");
         panic!(
-            "{count} of {} runs broke a promise; repeat one by {variables}{long}SIMULATION_SEED={seed} cargo test --test simulation {test}",
+            "{count} of {} runs broke a promise; repeat one by \
+             {variables}{long}SIMULATION_SEED={seed} cargo test --test simulation {test}",
             runs.len()
         );
     }

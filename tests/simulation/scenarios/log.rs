@@ -179,14 +179,20 @@ fn the_log_keeps_every_acknowledged_write_through_power_cuts() {
 
 #[test]
 fn an_item_that_the_log_hands_to_a_client_that_has_left_is_put_back() {
-    simulate_seeds(4, |seed| {
+    simulate_seeds(6, |seed| {
         let cluster = three_members("");
         let (wait, push, read, expected) = [
             ("BLPOP q 0", "RPUSH q a b", "LRANGE q 0 -1", "[\"a, \"b]"),
             ("BZPOPMIN q 0", "ZADD q 1.5 a", "ZSCORE q a", "\"1.5"),
-        ][seed as usize % 2];
+            (
+                "BLMPOP 0 1 q RIGHT COUNT 2",
+                "RPUSH q a b c",
+                "LRANGE q 0 -1",
+                "[\"a, \"b, \"c]",
+            ),
+        ][seed as usize % 3];
         let waiter = connect(2);
-        Resp::new(&waiter).call(&format!("HELLO {}", 2 + seed / 2 % 2));
+        Resp::new(&waiter).call(&format!("HELLO {}", 2 + seed % 2));
         (&waiter).write_all(&encode(wait)).unwrap();
         sleep(ms(1_000));
         // The leader hears that the waiter has left only after the push.

@@ -16,6 +16,8 @@ use super::transactions::call;
 use crate::cluster::{self, Cluster, ONE_LOG, client, stats};
 use crate::kernel::{Host, Link, any, below, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds, simulate_timed};
+use crate::scene::{next_call, owners};
+use crate::story::has_logged;
 use crate::workload::transact;
 
 fn members(size: Host, more: &str) -> Cluster {
@@ -124,6 +126,96 @@ fn a_moving_log_stays_serializable_through_crashes_pauses_partitions_joins_and_l
             .running()
             .into_iter()
             .for_each(|host| ledger.finish(&client(host)));
+    });
+}
+
+/// A run is short, so that thousands of seeds can try where in the barrier the second fault strikes.
+#[test]
+fn a_log_stays_serializable_when_a_second_fault_follows_the_first_at_once() {
+    const CLIENTS: usize = 3;
+    simulate_seeds(8, |seed| {
+        let (size, replicas) = [(3, 3), (3, 3), (3, 2), (4, 3)][seed as usize % 4];
+        let data = ["--data", ""][seed as usize % 8 / 6];
+        let cluster = members(size, &format!("--replicas {replicas} {data}"));
+        let (ledger, cluster) = (Ledger::open(&client(1)), std::sync::Mutex::new(cluster));
+        together(CLIENTS + 1, |number| {
+            if number < CLIENTS {
+                for _ in 0..3 {
+                    let host = 1 + below(size.into()) as Host;
+                    transact(&ledger, &client(host), host, 6, || {
+                        sleep(up_to(any(&[1, 20])));
+                        true
+                    });
+                }
+                return;
+            }
+            let mut cluster = cluster.lock().unwrap();
+            for is_first in [true, false] {
+                sleep(up_to(any(&[10, 60])));
+                let host = 1 + below(size.into()) as Host;
+                // Without disks, a second crash could take the last copy.
+                match below(4).min(if is_first || cluster.has_disks() {
+                    3
+                } else {
+                    0
+                }) {
+                    0 => {
+                        let new = cluster.new_host();
+                        cluster.start(new);
+                        continue;
+                    }
+                    1 => cluster.kill(host),
+                    _ => cluster.cut_power(host),
+                }
+                cluster.start(host);
+            }
+        });
+        let cluster = cluster.into_inner().unwrap();
+        cluster.settle();
+        ledger.finish(&client(any(&cluster.running())));
+    });
+}
+
+#[test]
+fn the_leader_of_the_log_reads_one_version_of_a_large_value_although_its_holder_dies() {
+    simulate_seeds(4, |seed| {
+        let mut cluster = members(4, "");
+        let mut keys = (0..).map(|number| format!("list{number}"));
+        let key = keys.find(|key| owners::<4>(key)[3] == 1).unwrap();
+        let items = Vec::from_iter((0..50).map(|number| format!("{number:0100}")));
+        assert_eq!(call(2, &format!("RPUSH {key} {}", items.join(" "))), ":50");
+        let all = call(2, &format!("LRANGE {key} 0 -1"));
+        // A barrier empties the leader's cache.
+        cluster.leave(4);
+        cluster.start(4);
+        cluster.settle();
+        cluster.spoil(&[1], &[2, 3, 4], Link::DelaysCalls("ask", ms(20)));
+        together(2, |number| {
+            if number == 1 {
+                let (_, holder) = next_call("ask");
+                sleep(up_to(60));
+                cluster.kill(holder);
+            } else if seed % 2 == 0 {
+                assert_eq!(call(1, &format!("LRANGE {key} 0 -1")), all);
+            } else {
+                assert_eq!(call(1, &format!("COPY {key} copy")), ":1");
+                assert_eq!(call(1, "LRANGE copy 0 -1"), all);
+            }
+        });
+    });
+}
+
+#[test]
+fn a_node_of_the_log_that_has_restarted_alone_does_not_call_its_handoff_complete() {
+    simulate(2, || {
+        let mut cluster = members(3, "--data");
+        assert_eq!(call(1, "SET k v"), "+OK");
+        (1..=3).for_each(|host| cluster.cut_power(host));
+        cluster.start(3);
+        sleep(ms(3_000));
+        cluster.leave(3);
+        assert!(has_logged(3, "the data directory keeps its keys"));
+        assert!(!has_logged(3, "handoff complete"));
     });
 }
 
