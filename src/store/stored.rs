@@ -34,11 +34,9 @@ impl Stored {
     /// Fails if the directory is in use, holds other files, or is damaged.
     pub fn open(path: &Path, sync: SyncMode) -> Result<Stored, Error> {
         let (table, began) = (Table::default(), Instant::now());
-        let (disk, end) = Disk::open(path, sync, &table)?;
-        let (record, files) = (
-            NodeRecord::read(path)?,
-            Some((disk, PromiseFile::open(path)?)),
-        );
+        let record = NodeRecord::read(path)?;
+        let (disk, end) = Disk::open(path, sync, &table, record.last_journal)?;
+        let files = Some((disk, PromiseFile::open(path)?));
         let mut stored = Stored {
             table,
             end,
@@ -60,6 +58,11 @@ impl Stored {
             );
         }
         Ok(stored)
+    }
+
+    /// Returns true if a node on the log has used this directory.
+    pub fn is_in(path: &Path) -> bool {
+        NodeRecord::is_in(path)
     }
 
     /// Returns the name of the node's cluster, if it has been in one.

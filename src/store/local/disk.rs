@@ -30,7 +30,8 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
+use std::os::unix::fs::DirBuilderExt;
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -49,6 +50,9 @@ pub(crate) use self::node_record::NodeRecord;
 pub(crate) use self::record::{Checkpoint, Record, Standing, Start};
 
 const LOCK: &str = "lock";
+
+const REMEDY: &str = "move the directory aside and start with an empty one, which copies the keys from the other \
+    replicas. If there are none, restore a backup";
 
 /// A snapshot is due when the files have this many bytes, and three times as many as the table.
 const MIN_FILES: u64 = 64 << 20;
@@ -81,8 +85,10 @@ enum Job {
 pub(crate) struct Disk {
     pub path: PathBuf,
     sync: SyncMode,
-    /// The number of the last journal that was found, and the bytes in all of them.
-    found: (u64, u64),
+    /// The number of the last journal that is sure to exist.
+    pub last_journal: AtomicU64,
+    /// The bytes in the journals that were found.
+    found_bytes: u64,
     /// What waits for the next sync, or None once the disk is closed. The leader's window limits it.
     queue: Mutex<Option<Vec<Job>>>,
     /// When the present sync began, and how many microseconds the last one took.
@@ -96,26 +102,35 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    /// Opens or creates a directory, and puts its committed frames into `table`. Blocks.
+    /// Opens or creates a directory, and puts its committed frames into `table`. `known` is the last journal that its
+    /// [`NodeRecord`] names. Blocks.
     ///
     /// # Errors
     /// Fails if the directory is in use, holds other files, or is damaged. It is then unchanged.
-    pub fn open(path: &Path, sync: SyncMode, table: &Table) -> Result<(Disk, Checkpoint), Error> {
+    pub fn open(
+        path: &Path,
+        sync: SyncMode,
+        table: &Table,
+        known: u64,
+    ) -> Result<(Disk, Checkpoint), Error> {
         let open = || {
-            fs::create_dir_all(path)?;
+            DirBuilder::new().recursive(true).mode(0o700).create(path)?;
             recovery::check_files(path)?;
             let journals = recovery::list_journals(path)?;
             let lock = File::create(path.join(LOCK))?;
             if lock.try_lock().is_err() {
                 return Err(io::Error::other("another process is using it"));
             }
-            let (recovered, bytes) = recovery::recover(path, table, &journals)?;
+            let (recovered, bytes) = recovery::recover(path, table, &journals, known)
+                .map_err(|e| io::Error::other(format!("{e}; {REMEDY}")))?;
+            let last = journals.last().copied().unwrap_or(0);
             // A new directory must outlast a power cut too.
             sync_directory(&path.join(".."))?;
             let disk = Disk {
                 path: path.into(),
                 sync,
-                found: (journals.last().copied().unwrap_or(0), bytes),
+                last_journal: last.into(),
+                found_bytes: bytes,
                 queue: Mutex::new(Some(Vec::new())),
                 busy_since: Mutex::default(),
                 sync_micros: AtomicU64::new(0),
@@ -227,7 +242,7 @@ impl Disk {
         (headers, open): (mpsc::Sender<Header>, &AtomicUsize),
     ) -> io::Result<()> {
         // The last journal may end with a torn block, so every start begins a new one.
-        let (mut number, mut bytes) = (self.found.0 + 1, self.found.1);
+        let (mut number, mut bytes) = (self.last_journal.load(Relaxed) + 1, self.found_bytes);
         let (mut journal, mut records) = (self.create_journal(number)?, Vec::new());
         let mut synced_at = Instant::now();
         while let Some(jobs) = self.next_jobs(!journal.is_synced(), synced_at) {
@@ -308,13 +323,13 @@ impl Disk {
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {
-        let mut journal =
-            BlockWriter::create(&recovery::journal(&self.path, number))?.with_room_ahead();
+        let mut journal = BlockWriter::create_journal(&recovery::journal(&self.path, number))?;
         if self.sync == SyncMode::Interval {
             journal.append(&vec![Record::Interval])?;
             journal.sync()?;
         }
         sync_directory(&self.path)?;
+        self.last_journal.store(number, Relaxed);
         Ok(journal)
     }
 

@@ -9,14 +9,14 @@
 //! | the rest | the value |
 //!
 //! Zeros may follow the last block. A power cut can tear only the blocks that were not synced, so a bad block is damage
-//! if a later one says that it was.
+//! if a later one says that it was. The length of a journal is always a multiple of [`UNIT`], because it is set before
+//! a block is written. A journal of another length has been truncated.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use log::warn;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -27,8 +27,14 @@ use crate::sys::sync_data;
 const FORMAT: u64 = 1;
 const HEADER: usize = 32;
 
-/// A journal grows by this many zeros at a time.
+/// A journal grows by this many zeros at a time. A sync that changes neither the size nor the extents of a file need
+/// not wait for the journal of the file system.
 const ROOM: usize = 1 << 20;
+
+/// A prime, so that a copy that breaks off at the end of a page or at a round number does not look complete.
+const UNIT: u64 = 4_093;
+
+pub(super) const NEW_JOURNAL: &str = "journal.new";
 
 /// The largest buffer that is kept between blocks.
 const BUFFER: usize = 1 << 20;
@@ -49,11 +55,10 @@ fn parse_header(bytes: &[u8; HEADER], offset: u64) -> Option<[u64; 3]> {
 
 pub(super) struct BlockWriter {
     file: File,
-    /// The end of the last block, and the end of the zeros after it.
+    /// The end of the last block, and the end of the zeros after it in a journal.
     end: u64,
-    size: u64,
+    size: Option<u64>,
     synced: u64,
-    room: usize,
     buffer: Vec<u8>,
 }
 
@@ -62,17 +67,20 @@ impl BlockWriter {
         Ok(BlockWriter {
             file: File::create(path)?,
             end: 0,
-            size: 0,
+            size: None,
             synced: 0,
-            room: 0,
             buffer: Vec::new(),
         })
     }
 
-    /// Makes the file grow ahead of its blocks. A sync that changes neither the size nor the extents of a file need
-    /// not wait for the journal of the file system.
-    pub fn with_room_ahead(self) -> BlockWriter {
-        BlockWriter { room: ROOM, ..self }
+    /// Creates a file that grows ahead of its blocks. The caller must sync the directory.
+    pub fn create_journal(path: &Path) -> io::Result<BlockWriter> {
+        let unfinished = path.with_file_name(NEW_JOURNAL);
+        let mut journal = BlockWriter::create(&unfinished)?;
+        journal.file.set_len(*journal.size.insert(UNIT))?;
+        journal.sync()?;
+        fs::rename(unfinished, path)?;
+        Ok(journal)
     }
 
     /// Writes a block, and returns its size.
@@ -84,15 +92,21 @@ impl BlockWriter {
             [body.len() as u64, xxh3_64(body), self.synced],
             self.end,
         ));
-        // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost.
-        if self.end + length as u64 > self.size && length < self.room / 16 {
-            // A node that restarts again and again leaves short journals.
-            self.buffer
-                .resize(length + self.room.min(self.end as usize), 0);
+        let end = self.end + length as u64;
+        if let Some(size) = self.size.as_mut().filter(|size| end > **size) {
+            // Zeros would double what a stream of large blocks writes, and a sync is a small part of their cost. A node
+            // that restarts again and again leaves short journals.
+            let room = if length < ROOM / 16 {
+                self.end.min(ROOM as u64)
+            } else {
+                0
+            };
+            *size = (end + room).next_multiple_of(UNIT);
+            self.file.set_len(*size)?;
+            self.buffer.resize((*size - self.end) as usize, 0);
         }
         self.file.write_all_at(&self.buffer, self.end)?;
-        self.size = self.size.max(self.end + self.buffer.len() as u64);
-        self.end += length as u64;
+        self.end = end;
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER);
         Ok(length as u64)
@@ -146,9 +160,11 @@ pub(super) fn read<T: DeserializeOwned>(
             "{path} is damaged at byte {offset}"
         )));
     }
-    let is_torn = bytes.iter().any(|byte| *byte != 0);
-    if is_torn {
-        warn!("ignoring the incomplete end of {path}, at byte {offset}");
-    }
-    Ok((offset, is_torn))
+    Ok((offset, bytes.iter().any(|byte| *byte != 0)))
+}
+
+pub(super) fn check_journal_length(path: &Path) -> io::Result<()> {
+    let length = fs::metadata(path)?.len();
+    let truncated = || io::Error::other(format!("{} has been truncated", path.display()));
+    (length > 0 && length.is_multiple_of(UNIT)).ok_or_else(truncated)
 }

@@ -27,9 +27,16 @@ pub(crate) struct NodeRecord {
     pub skew: i64,
     /// The era and the epoch in which the directory was taken out of its cluster, if it was.
     pub restored_in: Option<(u64, u64)>,
+    /// A journal that has existed. Nothing else would show that the last one is missing.
+    pub last_journal: u64,
 }
 
 impl NodeRecord {
+    /// Returns true if `directory` has a record, and so belongs to the log.
+    pub fn is_in(directory: &Path) -> bool {
+        directory.join(FILE.name).exists()
+    }
+
     pub fn read(directory: &Path) -> Result<NodeRecord, Error> {
         let parse = |body: &[u8]| {
             let record: Value = serde_json::from_slice(body).ok()?;
@@ -37,6 +44,7 @@ impl NodeRecord {
                 provenance: Provenance::from_json(&record["provenance"]),
                 trust: trust_list(&record["trust"]).map(Arc::new),
                 skew: record["skew"].as_i64()?,
+                last_journal: record["last_journal"].as_u64()?,
                 restored_in: serde_json::from_value(record["restored_in"].clone()).ok()?,
             })
         };
@@ -49,6 +57,7 @@ impl NodeRecord {
             "provenance": self.provenance.as_ref().map(Provenance::to_json),
             "trust": self.trust.as_deref().map(trust_json),
             "skew": self.skew,
+            "last_journal": self.last_journal,
             "restored_in": self.restored_in,
         });
         FILE.write_body(directory, record.to_string().as_bytes(), || ())

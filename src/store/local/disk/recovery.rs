@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use log::warn;
+
 use super::record::{Checkpoint, Record};
 use super::{LOCK, blocks, snapshot};
 use crate::store::local::Index;
@@ -13,12 +15,13 @@ use crate::sys::sync_data;
 const JOURNAL: &str = "journal-";
 
 /// The files of a directory besides its journals. The consensus writes the first two.
-const OTHER_FILES: [&str; 8] = [
+const OTHER_FILES: [&str; 9] = [
     "promises",
     "promises.new",
     "node",
     "node.new",
     LOCK,
+    blocks::NEW_JOURNAL,
     snapshot::NAME,
     snapshot::UNFINISHED,
     "lost+found",
@@ -32,7 +35,11 @@ pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
 pub(super) fn check_files(directory: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         let name = file?.file_name().display().to_string();
-        if number_of(&name).is_none() && !OTHER_FILES.contains(&&*name) {
+        if name == "node.json" {
+            return Err(io::Error::other(
+                "it was made without --one-log, and must be used without that option",
+            ));
+        } else if number_of(&name).is_none() && !OTHER_FILES.contains(&&*name) {
             return Err(io::Error::other(format!("{name} is not a file of the log")));
         }
     }
@@ -54,11 +61,16 @@ fn number_of(name: &str) -> Option<u64> {
 }
 
 /// Puts the committed frames of a directory into `table`. Also returns the bytes of the journals that it has read.
+/// The journal `known` has existed, unless that is 0.
 pub(super) fn recover(
     directory: &Path,
     table: &Table,
     journals: &[u64],
+    known: u64,
 ) -> io::Result<(Checkpoint, u64)> {
+    if journals.last().copied().unwrap_or(0) < known {
+        return Err(incomplete());
+    }
     let mut replay = Replay {
         table,
         snapshot_end: 0,
@@ -78,12 +90,19 @@ pub(super) fn recover(
             return Err(incomplete());
         }
         let path = journal(directory, *number);
+        blocks::check_journal_length(&path)?;
         let mut may_be_short = false;
         let (length, is_torn) = blocks::read(&path, |records: Vec<Record>| {
             may_be_short |= matches!(records.first(), Some(Record::Interval));
             records.into_iter().try_for_each(|it| replay.add(it))
         })?;
         bytes += length;
+        if is_torn {
+            warn!(
+                "ignoring the incomplete end of {}, at byte {length}",
+                path.display()
+            );
+        }
         // Damage to a block that was synced and acknowledged looks the same as a tear.
         replay.log.standing.is_sure &= !is_torn && !may_be_short;
         // The last process may have ended before its sync, and this one is about to report these frames as stored.

@@ -54,7 +54,7 @@ fn contents(table: &Table) -> [Option<(i64, Value)>; 3] {
 
 /// Writes a journal with a block for each record, and returns where the blocks end.
 fn write_journal(path: &Path, number: u64, records: impl Iterator<Item = Record>) -> Vec<usize> {
-    let mut journal = BlockWriter::create(&recovery::journal(path, number)).unwrap();
+    let mut journal = BlockWriter::create_journal(&recovery::journal(path, number)).unwrap();
     let sizes = records.map(|record| {
         let size = journal.append(&vec![record]).unwrap() as usize;
         journal.sync().unwrap();
@@ -120,7 +120,7 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
             stored(&frames[10..]).chain([start(40)]),
         );
         let table = Table::default();
-        let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &table).unwrap();
+        let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &table, 0).unwrap();
         assert_eq!((recovered.committed, recovered.version), (40, 40));
         assert_eq!(contents(&table), contents(&expected), "seed {seed}");
     }
@@ -131,7 +131,8 @@ fn a_commit_on_its_own_leaves_no_tail() {
     let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(5, &mut Rng::new(1)));
     let records = [start(0)].into_iter().chain(stored(&frames));
     write_journal(directory.path(), 1, records.chain([Record::Commit(5)]));
-    let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
+    let (_, recovered) =
+        Disk::open(directory.path(), SyncMode::Always, &Table::default(), 0).unwrap();
     assert_eq!((recovered.committed, recovered.tail.len()), (5, 0));
 }
 
@@ -144,7 +145,8 @@ fn a_start_drops_the_frames_after_its_cut() {
         [start(0)].into_iter().chain(stored(&frames)),
     );
     write_journal(directory.path(), 2, [start(4)].into_iter());
-    let (_, recovered) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
+    let (_, recovered) =
+        Disk::open(directory.path(), SyncMode::Always, &Table::default(), 0).unwrap();
     assert_eq!((recovered.committed, recovered.tail.len()), (4, 0));
 }
 
@@ -154,11 +156,11 @@ fn a_changed_byte_is_a_tear_in_the_last_block_and_damage_anywhere_else() {
     let (path, records) = (directory.path(), [start(0)].into_iter());
     let ends = write_journal(path, 1, records.chain(stored(&frames)));
     let whole = fs::read(recovery::journal(path, 1)).unwrap();
-    for position in 0..whole.len() {
+    for position in 0..ends[2] {
         let mut bytes = whole.clone();
         bytes[position] ^= 1;
         fs::write(recovery::journal(path, 1), bytes).unwrap();
-        let opened = Disk::open(path, SyncMode::Always, &Table::default());
+        let opened = Disk::open(path, SyncMode::Always, &Table::default(), 0);
         let last =
             opened.map(|(_, it)| (it.committed + it.tail.len() as Index, it.standing.is_sure));
         assert_eq!(
@@ -174,7 +176,7 @@ fn a_directory_with_a_missing_journal_or_a_foreign_file_is_refused() {
     for name in ["journal-2", "node.json"] {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(name), "").unwrap();
-        assert!(Disk::open(directory.path(), SyncMode::Always, &Table::default()).is_err());
+        assert!(Disk::open(directory.path(), SyncMode::Always, &Table::default(), 0).is_err());
     }
 }
 
@@ -182,12 +184,13 @@ fn a_directory_with_a_missing_journal_or_a_foreign_file_is_refused() {
 fn a_bad_block_is_a_tear_if_no_later_one_has_followed_a_sync() {
     let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(3, &mut Rng::new(1)));
     let path = recovery::journal(directory.path(), 1);
-    let mut journal = BlockWriter::create(&path).unwrap();
+    let mut journal = BlockWriter::create_journal(&path).unwrap();
     let synced = journal.append(&vec![Record::Interval, start(0)]).unwrap();
     journal.sync().unwrap();
     stored(&frames).for_each(|record| _ = journal.append(&vec![record]).unwrap());
     let reopen = || {
-        let (_, end) = Disk::open(directory.path(), SyncMode::Always, &Table::default()).unwrap();
+        let (_, end) =
+            Disk::open(directory.path(), SyncMode::Always, &Table::default(), 0).unwrap();
         (
             end.committed + end.tail.len() as Index,
             end.standing.is_sure,
@@ -198,4 +201,20 @@ fn a_bad_block_is_a_tear_if_no_later_one_has_followed_a_sync() {
     bytes[synced as usize] ^= 1;
     fs::write(&path, bytes).unwrap();
     assert_eq!(reopen(), (0, false));
+}
+
+#[test]
+fn a_journal_that_has_been_truncated_or_removed_is_damage() {
+    let (directory, (frames, _)) = (tempfile::tempdir().unwrap(), frames(3, &mut Rng::new(1)));
+    let (path, journal) = (directory.path(), recovery::journal(directory.path(), 1));
+    let ends = write_journal(path, 1, [start(0)].into_iter().chain(stored(&frames)));
+    let opens = || Disk::open(path, SyncMode::Always, &Table::default(), 1).is_ok();
+    assert!(opens());
+    let whole = fs::read(&journal).unwrap();
+    for length in [0, ends[1], ends[2] - 1] {
+        fs::write(&journal, &whole[..length]).unwrap();
+        assert!(!opens(), "{length}");
+    }
+    fs::remove_file(journal).unwrap();
+    assert!(!opens());
 }
