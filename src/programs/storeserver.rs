@@ -407,6 +407,9 @@ fn run_on_log(
     cli::end_node_on_signals(&node, move || leaving.at_risk());
     if is_returning {
         store.rivals.find_members(&peers, is_forced)?;
+    }
+    // Without any peer, the node would join a store that it finds at the default ports.
+    if is_returning || is_refounding {
         peers = vec![node.location().clone()];
     }
     let serve = || serve(store.clone(), StoreSyncProcessor::new, &peers);
@@ -414,11 +417,8 @@ fn run_on_log(
         Some(redis) => redis.serve_during(Engine::Log(store.clone()), serve),
         None => serve(),
     };
-    if options.data.is_none() {
-        store.salvage_tail();
-    }
     match served.err().or_else(|| store.log.failure()) {
-        Some(failure) if options.data.is_none() && store.local().table.keys() > 0 => {
+        Some(failure) if options.data.is_none() && store.has_keys() => {
             let page = |cursor: &_, range: &_| {
                 store
                     .keys
@@ -466,6 +466,11 @@ fn run(
     cli::fit_to_threads(&mut bind, redis.is_some());
     if options.one_log {
         return run_on_log(options, &memory, bind, (redis, users));
+    } else if let Some(path) = options.data.as_deref().filter(|it| Stored::is_in(it)) {
+        return Err(Error::Data(format!(
+            "{} was made with --one-log, and needs that option",
+            path.display()
+        )));
     }
     let open = |path| open(path, options.sync_mode(), bind.network.as_deref());
     let mut directory = options.data.as_deref().map(open).transpose()?;

@@ -194,7 +194,7 @@ impl Handoff<'_> {
             "the handoff of {} is not complete: {why}",
             counted(self.keys, "key")
         );
-        let has_keys = self.keys > 0 || !self.store.log.end().tail.is_empty();
+        let has_keys = self.keys > 0 || self.store.has_keys();
         if has_keys && self.may_have_only_copy() {
             return Err(Error::Data(text));
         }

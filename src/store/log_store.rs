@@ -230,6 +230,7 @@ impl LogStore {
             let record = NodeRecord {
                 trust,
                 skew,
+                last_journal: disk.last_journal.load(Relaxed),
                 ..NodeRecord::clone(&self.record)
             };
             if saved.as_ref() != Some(&record) {
@@ -253,14 +254,15 @@ impl LogStore {
         self.log.stop();
     }
 
-    /// Applies the frames of the tail, which may have been acknowledged elsewhere. Call this only after
-    /// [`stop`](LogStore::stop), to save the keys.
-    pub fn salvage_tail(&self) {
-        self.log
-            .end()
-            .tail
-            .iter()
-            .for_each(|frame| self.local().catch_up(frame));
+    /// Returns true if the table or the tail may have keys.
+    pub fn has_keys(&self) -> bool {
+        self.local().table.keys() > 0
+            || self
+                .log
+                .end()
+                .tail
+                .iter()
+                .any(|it| it.keys().next().is_some())
     }
 
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {

@@ -15,6 +15,7 @@ use crate::diststore::{KeyRange, ListedKey, ScannedKeys, SnapshotStep, SortedKey
 use crate::node::Node;
 use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::{Key, Placement};
+use crate::protocol::ranges::Ranges;
 use crate::protocol::scan::network_scan::Network;
 use crate::protocol::scan::pages::{OVERHEAD, PAGE};
 use crate::protocol::stripes::{Cursor, STRIPES};
@@ -26,7 +27,8 @@ use crate::store::client_reads::pages::{self, is_scanned, span_of};
 use crate::store::holders::closed;
 use crate::store::local::Epoch;
 use crate::store::log::Language;
-use crate::store::table::{Listed, Page, Row};
+use crate::store::storage::snapshots::Snapshots;
+use crate::store::table::{Listed, Page, Row, Span, Table};
 
 type Entries = Vec<(Vec<u8>, Listed)>;
 
@@ -88,6 +90,10 @@ impl Keys {
             self.page(cursor, range, with_values, |_| true),
             self.0.local.clock(),
         );
+        let local = &self.0.local;
+        if !local.epoch().is_some_and(|it| local.has_lease(&it)) || local.check_serving().is_err() {
+            self.add_tail(&mut page, cursor, span_of(range))?;
+        }
         page.entries.retain(|(_, entry)| !entry.has_expired(now));
         let listed = self.listed(page.entries, range, with_values, max_flat)?;
         Ok(ScannedKeys::new(
@@ -95,6 +101,32 @@ impl Keys {
             page.next.as_ref().map(Into::into),
             false,
         ))
+    }
+
+    /// Shows a page as the frames of the tail would leave it. They may have been acknowledged elsewhere, and a node that
+    /// does not serve may never learn that.
+    fn add_tail(
+        &self,
+        page: &mut Page<Listed>,
+        cursor: &Cursor,
+        span: Span<'_>,
+    ) -> Result<(), String> {
+        let (tail, after, changes) = (self.0.end().tail, Table::default(), Snapshots::default());
+        let keys = || tail.iter().flat_map(|frame| frame.keys());
+        for key in keys() {
+            if let Some(entry) = self.0.local.table.peek(key) {
+                after.apply(key, entry);
+            }
+        }
+        for frame in &tail {
+            page.entries.retain(|(key, _)| !frame.flushed.has_key(key));
+            frame.apply(&after, &Ranges::NONE);
+        }
+        changes.begin(0, usize::MAX);
+        keys().for_each(|key| changes.on_write(key, after.peek(key).as_ref()));
+        let is_wanted = |key: &[u8]| span.contains(key) && is_scanned(key, span.prefix);
+        let restore = |kept, entries: &mut _, _: &mut _| self.restore(kept, entries);
+        pages::turn_back((&changes, 0), page, cursor, is_wanted, restore)
     }
 
     /// Works like [`scan`](Keys::scan), but returns the first keys in byte order, at most `limit` of them.

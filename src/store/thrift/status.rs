@@ -1,6 +1,7 @@
 //! Reports the state of a node: the replies to `stats`, `topology` and `held_copy`.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use crate::base::location::Location;
@@ -17,7 +18,6 @@ use crate::store::log_store::LogStore;
 use crate::store::members::Wait;
 use crate::store::node_stats::of_node;
 use crate::store::traffic::Traffic;
-use std::sync::Arc;
 
 fn locations<'a>(
     all: impl IntoIterator<Item = &'a Location>,
@@ -111,8 +111,10 @@ impl LogStore {
             replicas: epoch.as_ref().map(|it| it.layout.replicas as i32),
             phase: Some(if self.members.is_settled() {
                 wire::Phase::SETTLED
+            } else if epoch.as_ref().is_some_and(|it| it.layout.is_settled()) {
+                wire::Phase::SYNCED
             } else {
-                wire::Phase::INSTALLED
+                wire::Phase::DRAINED
             }),
             serving: Some(is_member && (is_stopped || wait.is_none())),
             keys_received: Some(self.received.load(Relaxed) as i64),

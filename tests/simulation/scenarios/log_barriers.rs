@@ -1,10 +1,15 @@
 //! Tests the log while its members fail, leave, join and restart.
 
+use std::collections::BTreeSet;
+use std::fs;
 use std::io::Write;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use thrifty_p2p::diststore::{TStoreSyncClient, Update, UpdateKind, Write as NativeWrite, WriteId};
+use thrifty_p2p::diststore::{
+    Cursor, KeyRange, TStoreSyncClient, Update, UpdateKind, Write as NativeWrite, WriteId,
+};
 
 use super::exits::assert_ends;
 use super::log::three_members;
@@ -216,6 +221,44 @@ fn a_node_of_the_log_that_has_restarted_alone_does_not_call_its_handoff_complete
         cluster.leave(3);
         assert!(has_logged(3, "the data directory keeps its keys"));
         assert!(!has_logged(3, "handoff complete"));
+    });
+}
+
+#[test]
+fn a_local_dump_of_the_log_has_the_last_write_before_a_crash() {
+    simulate(3, || {
+        let mut cluster = members(3, "--data");
+        assert_eq!(call(1, "MSET old 1 gone 1"), "+OK");
+        assert_eq!(call(1, "RENAME gone new"), "+OK");
+        (1..=3).for_each(|host| cluster.kill(host));
+        cluster.start(3);
+        sleep(ms(2_000));
+        let all = || KeyRange {
+            is_local: Some(true),
+            ..KeyRange::default()
+        };
+        let page = cluster::call(3, |node| node.scan(0, Cursor::default(), all(), true)).unwrap();
+        let keys = BTreeSet::from_iter(page.keys.into_iter().map(|it| it.key));
+        assert_eq!(keys, ["new".into(), "old".into()].into());
+    });
+}
+
+#[test]
+fn a_directory_of_one_engine_is_refused_by_the_other_and_is_for_its_owner_alone() {
+    simulate_seeds(2, |seed| {
+        let engines = [[ONE_LOG, ""], ["", ONE_LOG]];
+        let [own, other] = engines[seed as usize % 2].map(|it| format!("{OPTIONS} --data {it}"));
+        let mut cluster = Cluster::of(1, &own);
+        assert_eq!(fs::metadata("1").unwrap().mode() & 0o077, 0);
+        assert_eq!(call(1, "SET k v"), "+OK");
+        cluster.leave(1);
+        cluster.set_options(&other);
+        cluster.start(1);
+        assert_ends(&cluster, 1, 4, "--one-log");
+        cluster.set_options(&own);
+        cluster.start(1);
+        cluster.settle();
+        assert_eq!(call(1, "GET k"), "\"v");
     });
 }
 
