@@ -66,7 +66,7 @@ enum Source<'a> {
 
 /// What has happened while a frame was applied.
 #[derive(Default)]
-pub(super) struct Outcome {
+pub(crate) struct Outcome {
     pub has_deleted: bool,
     /// A held key did not have the content that an effect builds on, so the effect was left out.
     pub lacks_base: bool,
@@ -192,7 +192,7 @@ impl Frame {
 
     /// Applies the effects. A key keeps an entry that is newer than the effect, so a frame can be replayed on a
     /// snapshot that has some of its successors. Keys outside the `held` ranges may be missing or stale.
-    pub(super) fn apply(&self, table: &Table, held: &Ranges) -> Outcome {
+    pub fn apply(&self, table: &Table, held: &Ranges) -> Outcome {
         if self.flushed != Databases::NONE {
             table.remove_all(|row| {
                 row.version <= self.version && self.flushed.has_key(row.key().bytes)
