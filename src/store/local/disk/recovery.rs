@@ -33,13 +33,14 @@ pub(super) fn journal(directory: &Path, number: u64) -> PathBuf {
 
 /// Fails if the directory has a file that does not belong there.
 pub(super) fn check_files(directory: &Path) -> io::Result<()> {
+    if directory.join("node.json").exists() {
+        return Err(io::Error::other(
+            "it was made without --one-log, and must be used without that option",
+        ));
+    }
     for file in fs::read_dir(directory)? {
         let name = file?.file_name().display().to_string();
-        if name == "node.json" {
-            return Err(io::Error::other(
-                "it was made without --one-log, and must be used without that option",
-            ));
-        } else if number_of(&name).is_none() && !OTHER_FILES.contains(&&*name) {
+        if number_of(&name).is_none() && !OTHER_FILES.contains(&&*name) {
             return Err(io::Error::other(format!("{name} is not a file of the log")));
         }
     }
