@@ -24,7 +24,7 @@
 //! | part | what it does |
 //! |---|---|
 //! | `thrift_port` | Decodes Thrift calls, and reports this node's metrics and health. |
-//! | `thrift` | Serves a store on the log over Thrift. The parts from here to `local` are those of the log. |
+//! | `thrift` | Serves a store on the log over Thrift. The parts from here to `local` belong to the log. |
 //! | `handoff` | Keeps a leaving node running until others hold its keys. |
 //! | `log_store` | Creates the parts of a store on the log, and connects them. |
 //! | `stored`, `rivals` | Read the data directory, and find its copies and any second store. |

@@ -40,7 +40,7 @@ pub(crate) struct SealedCopy {
 
 pub(crate) struct Barrier<'a> {
     pub current: &'a Configuration,
-    /// The next configuration. Its layout and its absent members are still those of `current`.
+    /// The next configuration. It still has the layout and the absent members of `current`.
     pub next: Configuration,
     pub exit_statuses: &'a ExitStatuses,
 }

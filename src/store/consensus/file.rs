@@ -99,7 +99,7 @@ impl PromiseFile {
         self.saved = None;
     }
 
-    /// Saves the promises as those of the cluster named `network`.
+    /// Saves the promises under the cluster name `network`.
     pub(crate) fn move_to(&mut self, network: &str) -> Result<(), Error> {
         self.saved
             .clone()

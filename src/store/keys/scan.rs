@@ -103,8 +103,8 @@ impl Keys {
         ))
     }
 
-    /// Shows a page as the frames of the tail would leave it. They may have been acknowledged elsewhere, and a node that
-    /// does not serve may never learn that.
+    /// Shows a page as the frames of the tail would leave it. They may have been acknowledged elsewhere, and a node
+    /// that does not serve may never learn that.
     fn add_tail(
         &self,
         page: &mut Page<Listed>,

@@ -111,7 +111,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Fetches at once those of `keys` that [`get`](Draft::get) would fetch one by one.
+    /// Fetches together the keys that [`get`](Draft::get) would fetch one by one.
     pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl FnOnce() -> Vec<K>) {
         let epoch = self.epoch();
         if !epoch.held.is_all() {

@@ -1,4 +1,4 @@
-//! The messages between the leader and the other members. A link carries those of one epoch.
+//! The messages between the leader and the other members. A link lasts for one epoch at most.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub(crate) type Body = Arc<ByteBuf>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Language {
     Keys,
-    /// A request like those of `Keys` that frees memory. It runs even while the others wait for that.
+    /// A native request that frees memory. It runs even while the others wait for that.
     Upkeep,
     Redis,
     /// What a Redis port wants a new leader to know. It has no reply.

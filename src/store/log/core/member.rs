@@ -67,7 +67,7 @@ pub(super) struct Member<C> {
     recorded: Index,
 }
 
-/// The clients of such a frame were those of another process.
+/// The replies and messages of such a frame were for the clients of another process.
 fn without_mail(frame: Arc<Frame>) -> Arc<Slice> {
     let mail = Mail::default();
     Arc::new(Slice { frame, mail })
