@@ -8,6 +8,8 @@ Celery takes a job with a plain `BRPOP`, and only then records that it has the j
 in between, the job is lost with any server. Such a job was at the head of the queue, whereas a failover loses
 the newest jobs. So a lost job is put down to `BRPOP` if it is from the first backlog, which all replicas had,
 and the worker has got past it. Each broken connection can lose one job. More would be the server's fault.
+A long run uses up that backlog. Each of its faults therefore accounts for one job that was next in the queue
+when the fault began, provided that many newer jobs were waiting.
 """
 
 from __future__ import annotations
@@ -28,6 +30,8 @@ from servers import Connection, spawn, store_options, tool, wait_until
 
 REDIS, SENTINEL, THRIFT = 6379, 26379, 9900
 PARTITION_SECONDS = 15
+# A worker has fetched fewer jobs than this beyond the last one that it has run.
+PREFETCHED = 50
 COLUMNS = [
     "Acknowledged",
     "Lost by the server",
@@ -114,6 +118,13 @@ class Load:
         self.worker, self.producer = clients.start("work"), clients.start("produce")
         self.exits, self.longest_pause = 0, 0.0
         self.runs, self.last_run = 0, time.monotonic()
+        self.heads: list[range] = []
+
+    def note_head(self) -> None:
+        """Remembers the jobs that are next in the queue, unless they are also the newest."""
+        head, tail = (max(map(int, self.clients.lines(file)[-500:])) for file in ("runs", "acknowledged"))
+        if tail > head + 10 * PREFETCHED:
+            self.heads.append(range(head - PREFETCHED, head + PREFETCHED))
 
     def watch(self) -> None:
         time.sleep(0.1)
@@ -193,6 +204,7 @@ def disturb_for(minutes: float) -> Fault:
                 for other in machines if kind == "cut" else []:
                     if other is not victim:
                         victim.cut(repair, other)
+                load.note_head()
                 load.run_for(random.uniform(0, 5))
             wait_until("all machines have the jobs", lambda: all(map(is_replicated, machines)))
             load.run_until_both_progress()
@@ -208,13 +220,16 @@ FAULTS: dict[str, Fault] = {
 }
 
 
-def count_jobs(clients: Clients) -> list[int]:
+def count_jobs(clients: Clients, heads: list[range]) -> list[int]:
     """Returns the first four columns."""
     acknowledged = {*range(clients.backlog), *map(int, clients.lines("acknowledged"))}
     runs, left = (Counter(map(int, clients.lines(file))) for file in ("runs", "left"))
     lost = acknowledged - runs.keys() - left.keys()
     passed = min(max(runs), clients.backlog) if clients.library == "Celery" else 0
     by_pop = sum(number < passed for number in lost)
+    if clients.library == "Celery":
+        later = {number for number in lost if number >= passed}
+        by_pop += len({min(found) for head in heads if (found := later.intersection(head))})
     twice = sum(times > 1 for times in (runs + left).values())
     return [len(acknowledged), len(lost) - by_pop, by_pop, twice]
 
@@ -239,7 +254,7 @@ def measure(library: str, fault: Fault, system: str, commands: Path, backlog: in
         load.stop()
         clients.run("list")
         return [
-            *(f"{count:,}" for count in count_jobs(clients)),
+            *(f"{count:,}" for count in count_jobs(clients, load.heads)),
             f"{load.longest_pause:.1f} s",
             str(load.exits),
         ]
