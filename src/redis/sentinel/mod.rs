@@ -202,7 +202,9 @@ impl Sentinel {
             return ELECTION_INTERVAL;
         };
         known.cut_off_since = None;
-        let (members, seconds) = (node.ring().len(), node.time().unsigned_abs() / 1000);
+        // After a partition, a member answers before gossip has taken it back into the ring.
+        let (ring, seconds) = (node.ring().len(), node.time().unsigned_abs() / 1000);
+        let members = reports.len().clamp(ring, ring + node.out_of_reach().len());
         let master = match store {
             Engine::PerKey(_) => {
                 known
