@@ -292,6 +292,29 @@ fn a_moving_log_copies_values_that_change_and_vanish_meanwhile() {
 }
 
 #[test]
+fn a_moving_log_does_not_bring_back_a_large_value_that_is_deleted_during_its_copy() {
+    simulate(2, || {
+        let mut cluster = members(1, "");
+        let items = Vec::from_iter((0..20).map(|number| format!("{number:0100}"))).join(" ");
+        for key in ["gone", "grown"] {
+            assert_eq!(call(1, &format!("RPUSH {key} {items}")), ":20");
+        }
+        cluster.spoil(&[2], &[1], Link::DelaysCalls("ask", ms(200)));
+        cluster.start(2);
+        // The first answer names both values, and the writes come before their pieces.
+        next_call("ask");
+        sleep(ms(300));
+        let replies = Resp::new(&connect(1)).pipeline(&["DEL gone", "RPUSH grown last"]);
+        assert_eq!(replies, [":1", ":21"]);
+        cluster.heal();
+        cluster.settle();
+        cluster.leave(1);
+        let replies = Resp::new(&connect(2)).pipeline(&["EXISTS gone", "LLEN grown"]);
+        assert_eq!(replies, [":0", ":21"]);
+    });
+}
+
+#[test]
 fn a_client_of_the_log_only_pauses_briefly_when_another_node_loses_power() {
     simulate_timed(6, || {
         let cluster = three_members(any(&["", "--data"]));
