@@ -22,7 +22,7 @@ fn advance(world: &mut World, steps: usize, random: &mut Rng) -> bool {
 
 /// Lets the last node join and a member raise a false alarm while writes run. An outage begins at every step of that.
 fn enumerate(case: &Case) {
-    let is_long = std::env::var_os("LONG_TESTS").is_some();
+    let is_long = std::env::var_os("LONG_TESTS").is_some_and(|it| !it.is_empty());
     for seed in 0..if is_long { 10 } else { 1 } {
         let (mut world, mut random) = (
             World::new(case.size, case.size - 1, case.replicas),
