@@ -59,7 +59,7 @@ impl LogStore {
         })
     }
 
-    /// Returns the ranges that this node has. A node that has restarted has them before it serves them.
+    /// Returns the ranges of which this node has all keys, even if it has restarted and does not serve them yet.
     fn held(&self) -> Ranges {
         self.log.end().standing.held
     }

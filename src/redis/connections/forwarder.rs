@@ -168,8 +168,8 @@ impl Forwarder {
         self.expected.push_back(Expected::Ready(name, reply));
     }
 
-    /// Adds a step whose answer follows all messages that have been counted so far, and returns true. At every other
-    /// call, that answer is in.
+    /// Lets a subscriber get the messages that are on their way before its subscription ends. The first call adds an
+    /// empty step and returns true. The command is handled again after the answer, and the second call returns false.
     pub fn must_catch_up(&mut self, resp: Resp) -> bool {
         self.has_caught_up = !self.has_caught_up;
         if self.has_caught_up {

@@ -60,7 +60,7 @@ struct Orphans {
     absent: Vec<(VotingMember, Share)>,
     /// The ranges of the holders that an operator has given up, or that are here but have lost frames.
     given_up: Ranges,
-    /// The last holders of those ranges, as far as they have been declared gone.
+    /// The holders of those ranges that an operator has declared gone.
     declared: Vec<Voter>,
 }
 

@@ -70,7 +70,7 @@ impl Layout {
     }
 }
 
-/// What the store has gone on without, on an operator's word. A node that returns with it has the only copy.
+/// Records the data that an operator has given up. A node that returns with such data has its only copy.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Losses {
     /// The last holders of ranges that were given up.

@@ -88,8 +88,8 @@ pub(crate) struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// Adapts a refusal that has no receipt. The client takes it as the result of all attempts, so it must allow for
-    /// an earlier one.
+    /// Turns the refusal of a retry into an unknown outcome. Without a receipt, this node cannot tell whether an
+    /// earlier attempt has run.
     pub fn refusal(&self, error: StoreError) -> StoreError {
         match self.attempt {
             Some(attempt) if attempt.is_retry => RefusalKind::OutcomeUnknown.because(format!(

@@ -73,7 +73,7 @@ pub(super) struct Foreign {
     pub holders: Arc<Holders>,
     pub epoch: Arc<Epoch>,
     cache: RefCell<Cache>,
-    /// The keys of whose reads the next frame tells a holder. It would otherwise evict them as unused.
+    /// The next frame tells a holder that these keys have been read. It would otherwise evict them as unused.
     pub reads: RefCell<Vec<KeyBytes>>,
     /// When the oldest large value that may still be in use was fetched.
     borrowed_at: Cell<Option<Instant>>,

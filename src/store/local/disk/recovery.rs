@@ -62,7 +62,7 @@ fn number_of(name: &str) -> Option<u64> {
 }
 
 /// Puts the committed frames of a directory into `table`. Also returns the bytes of the journals that it has read.
-/// The journal `known` has existed, unless that is 0.
+/// Fails if the journals end before the number `known`.
 pub(super) fn recover(
     directory: &Path,
     table: &Table,

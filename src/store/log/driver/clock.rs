@@ -61,8 +61,8 @@ impl Log {
         }
     }
 
-    /// Closes the links whose routes have changed since `known` were the cut ones. They are then dialed again, through
-    /// a tunnel or directly.
+    /// Closes each link whose direct route has been cut or restored, so that it is dialed again by the right route.
+    /// `known` has the peers that were cut off at the last call.
     fn reroute(&self, known: &mut Vec<Location>) {
         let before = mem::replace(known, self.node.cut_links());
         let state = self.state.lock();
