@@ -1,4 +1,4 @@
-//! Cuts the power at every step of frames, barriers and moves.
+//! Pauses nodes and cuts their power at every step of frames, barriers and moves.
 
 mod world;
 
@@ -11,7 +11,7 @@ const MAX_STEPS: usize = 5_000;
 struct Case {
     size: usize,
     replicas: usize,
-    /// The sets of nodes whose power is cut together, each as a mask.
+    /// The sets of nodes that fail together, each as a mask.
     outages: &'static [u8],
 }
 
@@ -35,7 +35,7 @@ fn enumerate(case: &Case) {
                 world.submit(random.below(case.size), (step / 12) as u8);
             }
             match step {
-                30 => world.restart(case.size - 1),
+                30 => world.revive(case.size - 1),
                 110 => world.alarm(random.below(case.size)),
                 _ => (),
             }
@@ -59,12 +59,19 @@ fn enumerate(case: &Case) {
     }
 }
 
-/// Cuts the power of some nodes, and brings them back one by one. Then another one goes down, and loses its disk.
+/// Pauses some nodes or cuts their power, and brings them back one by one. Then another one goes down.
 fn survive(case: &Case, mut world: World, outage: u8, random: &mut Rng) {
-    let victims = Vec::from_iter((0..case.size).filter(|node| outage >> node & 1 == 1));
-    victims
-        .iter()
-        .for_each(|node| world.cut_power(*node, random.below(4) == 0));
+    let mut torn_disks = 0;
+    for node in (0..case.size).filter(|node| outage >> node & 1 == 1) {
+        match random.below(5) {
+            0 => world.pause(node),
+            1 => {
+                torn_disks += 1;
+                world.cut_power(node, true);
+            }
+            _ => world.cut_power(node, false),
+        }
+    }
     for (node, write) in random
         .sample((0..case.size).collect(), case.size)
         .into_iter()
@@ -72,23 +79,29 @@ fn survive(case: &Case, mut world: World, outage: u8, random: &mut Rng) {
     {
         world.submit(random.below(case.size), write);
         advance(&mut world, random.below(80), random);
-        world.restart(node);
+        world.revive(node);
     }
     advance(&mut world, random.below(60), random);
     let lost = random.below(case.size);
     world.cut_power(lost, false);
-    if case.replicas == 1 {
-        advance(&mut world, random.below(80), random);
-        world.restart(lost);
+    come_to_rest(&mut world, random);
+    if !world.is_serving() {
+        // Rule 8. This node may have been the only holder of a range that was sure of its frames.
+        assert!(torn_disks + 1 >= case.replicas, "one disk is indispensable");
+        world.revive(lost);
+        come_to_rest(&mut world, random);
     }
-    assert!(
-        !advance(&mut world, MAX_STEPS, random),
-        "the barriers do not end"
-    );
     world.submit((lost + 1) % case.size, 200);
-    advance(&mut world, MAX_STEPS, random);
+    come_to_rest(&mut world, random);
     assert!(world.answered.contains(&200), "the store takes no writes");
     world.check_end();
+}
+
+fn come_to_rest(world: &mut World, random: &mut Rng) {
+    assert!(
+        !advance(world, MAX_STEPS, random),
+        "the barriers do not end"
+    );
 }
 
 #[test]

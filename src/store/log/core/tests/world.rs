@@ -68,6 +68,8 @@ impl Disk {
 struct Node {
     /// None while the power is off.
     core: Option<Core<u8>>,
+    /// A paused node takes no step, and the others go on without it.
+    is_paused: bool,
     generation: i64,
     /// The position of its configuration among all, and its seat there.
     epoch: Option<usize>,
@@ -128,6 +130,7 @@ impl World {
         };
         let node = Node {
             core: Some(Core::new(Checkpoint::default())),
+            is_paused: false,
             generation: 1,
             epoch: None,
             seat: None,
@@ -175,21 +178,26 @@ impl World {
     /// The node loses all that it has not synced. With `is_torn`, it may also have lost what it has acknowledged.
     pub fn cut_power(&mut self, node: usize, is_torn: bool) {
         let node = &mut self.nodes[node];
-        (node.core, node.epoch, node.seat) = (None, None, None);
+        (node.core, node.epoch, node.seat, node.is_paused) = (None, None, None, false);
         node.disk.end.standing.is_sure &= !is_torn;
         node.unsynced.clear();
         self.is_stuck = false;
     }
 
-    pub fn restart(&mut self, index: usize) {
+    pub fn pause(&mut self, node: usize) {
+        (self.nodes[node].is_paused, self.is_stuck) = (true, false);
+    }
+
+    /// Restarts a node without power, or resumes a paused one.
+    pub fn revive(&mut self, index: usize) {
         let node = &mut self.nodes[index];
+        (node.is_paused, self.is_stuck) = (false, false);
         if node.core.is_none() {
             (node.core, node.table) = (
                 Some(Core::new(node.disk.end.clone())),
                 node.disk.table.clone(),
             );
             node.generation += 1;
-            self.is_stuck = false;
         }
     }
 
@@ -214,7 +222,7 @@ impl World {
     }
 
     fn running(&self) -> impl Iterator<Item = (usize, &Node, &Core<u8>)> {
-        let nodes = self.nodes.iter().enumerate();
+        let nodes = self.nodes.iter().enumerate().filter(|it| !it.1.is_paused);
         nodes.filter_map(|(index, node)| Some((index, node, node.core.as_ref()?)))
     }
 
@@ -253,7 +261,9 @@ impl World {
             .iter()
             .enumerate()
             .filter(|(_, it)| links.insert((it.0, it.1, it.2)));
-        let ready = firsts.filter(|(_, (epoch, _, to, _))| self.nodes[*to].epoch >= Some(*epoch));
+        let ready = firsts.filter(|(_, (epoch, _, to, _))| {
+            !self.nodes[*to].is_paused && self.nodes[*to].epoch >= Some(*epoch)
+        });
         let mut steps = Vec::from_iter(ready.map(|(position, _)| Step::Deliver(position)));
         for (index, node, core) in self.running() {
             let is_free = node.epoch == current && !core.is_checkpointing();
@@ -570,14 +580,18 @@ impl World {
         }
     }
 
+    /// Returns true if the running nodes take writes of all keys.
+    pub fn is_serving(&self) -> bool {
+        !self.needs_barrier() && self.latest().1.absent.is_empty()
+    }
+
     /// Checks that the running nodes have settled, and that each write is whole, at most once, and there if answered.
     pub fn check_end(&self) {
         let (configuration, layout) = self.latest();
         assert!(
-            !self.needs_barrier() && layout.is_settled(),
+            self.is_serving() && layout.is_settled(),
             "the store does not settle"
         );
-        assert!(layout.absent.is_empty(), "a range stays closed");
         for (member, share) in configuration.members.iter().zip(&layout.shares) {
             let held = |table: &Table| {
                 Table::from_iter(table.iter().copied().filter(|it| share.held.contains(*it)))
