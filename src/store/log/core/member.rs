@@ -147,7 +147,10 @@ impl<C> Member<C> {
         let remains = if !(is_current && has_ranges) && !held.covers(&self.standing.held) {
             self.position().map(|at| (at, self.standing.held.clone()))
         } else if has_ranges && held == share.wanted {
-            None
+            // The rows of closed ranges stay, and may be the last copies.
+            let remains = self.standing.remains.take();
+            let remains = remains.map(|(at, ranges)| (at, &ranges & &layout.closed()));
+            remains.filter(|(_, ranges)| !ranges.is_empty())
         } else {
             self.standing.remains.take()
         };
