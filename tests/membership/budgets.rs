@@ -248,6 +248,22 @@ fn a_crash_that_the_layer_above_reports_is_detected_within_200_ms() {
 }
 
 #[test]
+fn a_reported_suspect_whose_exit_is_proven_is_down_at_once() {
+    let mut simulator = network(10, 1);
+    let has_status = |simulator: &Simulator, status| {
+        simulator.node(2).unwrap().status_of(&location(5)) == Some(status)
+    };
+    simulator.kill(5, true);
+    simulator.report_unreachable(2, 5, Failure::Refused);
+    simulator
+        .time_until(seconds(1), |it| has_status(it, Status::Suspect))
+        .unwrap();
+    simulator.prove_end(2, 5);
+    let time = simulator.time_until(seconds(1), |it| has_status(it, Status::Down));
+    assert!(time.is_some_and(|time| time <= millis(20)), "{time:?}");
+}
+
+#[test]
 fn the_simulator_counts_the_bytes_that_thrift_writes() -> thrift::Result<()> {
     let mut simulator = network(10, 1);
     let id = simulator.add_host();

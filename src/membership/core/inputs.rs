@@ -151,6 +151,10 @@ impl Membership {
         self.advance_to(now);
         let record = self.table.get(location);
         let is_known = record.is_some_and(|member| member.generation == generation);
+        // The suspect cannot refute any more, and the service is waiting.
+        if is_known && self.urgent.contains(location) {
+            self.limit_suspicion(location, Duration::ZERO);
+        }
         if is_known && self.on_proof(location) {
             self.add_rumor(location);
         }

@@ -1,7 +1,7 @@
 //! Tests the consensus under random faults and in specific situations. `CONSENSUS_SEEDS=20000` runs that many
 //! seeds.
 
-use super::cluster::{Cluster, location};
+use super::cluster::{Cluster, Process, location};
 
 /// All nodes must serve again within this many milliseconds after the last fault.
 const RECOVERY: u64 = 10_000;
@@ -89,6 +89,23 @@ fn a_member_that_calls_and_cannot_be_called_is_removed_only_when_its_lease_is_ov
     cluster.processes[0].refuses_calls = true;
     assert!(cluster.run_until(RECOVERY, |cluster| cluster.latest().members.len() == 2));
     assert!(!cluster.serves(0));
+}
+
+#[test]
+fn nobody_waits_for_the_turn_of_a_member_that_has_exited() {
+    for exited in 0..3 {
+        let mut cluster = Cluster::serving(1, 3, true);
+        cluster.max_delay = 2;
+        cluster.run(500);
+        cluster.cut_off(&[exited]);
+        let process = (location(exited), cluster.processes[exited].view.generation);
+        for other in (0..3).filter(|at| *at != exited) {
+            cluster.processes[other].view.exited.push(process.clone());
+        }
+        cluster.run(1);
+        let has_begun = |it: &Process| it.core.promises().vote.promised.round > 0;
+        assert!(cluster.processes.iter().any(has_begun), "{exited}");
+    }
 }
 
 #[test]

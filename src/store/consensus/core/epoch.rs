@@ -135,9 +135,10 @@ impl Core {
         // Only members propose. But if an operator has declared all of them gone, nobody is left to do so.
         let decides_alone =
             !is_member && self.are_all_members_declared() && self.goes_first(now, &plan);
-        let voters = plan.reports.iter().map(|report| report.sender.voter);
-        let rank = voters
-            .filter(|voter| *voter < me && current.member(*voter).is_some())
+        let senders = plan.reports.iter().map(|report| &report.sender);
+        let running = senders.filter(|it| !self.exit_statuses.contains_key(&it.node));
+        let rank = running
+            .filter(|it| it.voter < me && current.member(it.voter).is_some())
             .count() as u64;
         self.obstacle = obstacle;
         if !is_member {
