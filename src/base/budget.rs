@@ -130,6 +130,10 @@ impl Budget {
         })
     }
 
+    pub fn is_limited(&self) -> bool {
+        self.limit < usize::MAX
+    }
+
     pub fn used(&self) -> usize {
         self.ledger.lock().total
     }

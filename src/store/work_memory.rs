@@ -46,7 +46,8 @@ impl WorkMemory {
     }
 
     pub(crate) fn new(limit: Option<usize>) -> WorkMemory {
-        let [requests, primary, subscribers] = divide(limit.unwrap_or(usize::MAX)).map(Budget::new);
+        let [requests, primary, subscribers] =
+            limit.map_or([usize::MAX; 3], divide).map(Budget::new);
         WorkMemory {
             limit,
             requests,

@@ -9,14 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::budget::Reservation;
-use crate::base::encoding::{append, decode, take, values};
+use crate::base::encoding::{append, decode, encode, take, values};
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::redis::commands::definition::{Access, Command};
 use crate::redis::execution::exec::Queued;
 use crate::redis::execution::pipeline::MAX_PIPELINE;
 use crate::redis::pubsub::names::Kind;
+use crate::redis::run::quota::ReservedQuota;
 use crate::redis::run::steps::{
-    Answer, Call, Encoded, Message, Sender, Step, Unblocked, Words, clean_up,
+    Answer, Call, Encoded, Message, Sender, Step, Summary, Unblocked, Words, clean_up,
 };
 use crate::redis::state::client::Client;
 use crate::redis::state::service::Service;
@@ -55,8 +56,8 @@ enum Stage {
     Open(Vec<u8>),
     /// The last step must be answered before the next command is handled.
     Closed(Vec<u8>),
-    /// The steps that the leader has left out, because the replies to the earlier ones were large.
-    Remainder(Vec<u8>),
+    /// The steps that the leader has left out, because the earlier replies were large or the quota was too small.
+    Remainder(Sender, Vec<u8>),
     Sent(Body, Instant),
     /// The answers are here, but some of them need a worker.
     Answered(Body, Instant, Vec<u8>),
@@ -93,6 +94,7 @@ pub(super) struct Forwarder {
     pub log: Arc<Log>,
     pub blocked: Option<Blocked>,
     pub reading: Option<Reading>,
+    pub quota: ReservedQuota,
     service: Arc<Service>,
     client: i64,
     stage: Stage,
@@ -115,6 +117,7 @@ impl Forwarder {
             log: log.clone(),
             blocked: None,
             reading: None,
+            quota: ReservedQuota::new(&client.memory),
             service: client.service.clone(),
             client: client.id,
             stage: Stage::Open(Vec::new()),
@@ -135,7 +138,7 @@ impl Forwarder {
     }
 
     pub fn is_remainder(&self) -> bool {
-        matches!(self.stage, Stage::Remainder(_))
+        matches!(self.stage, Stage::Remainder(..))
     }
 
     /// Adds a step to the request, which must not be closed.
@@ -191,16 +194,37 @@ impl Forwarder {
 
     /// Returns the request to send, unless there is none.
     pub fn send(&mut self) -> Option<Body> {
-        match &mut self.stage {
-            Stage::Open(body) | Stage::Closed(body) | Stage::Remainder(body)
-                if !body.is_empty() =>
-            {
-                let body: Body = Arc::new(mem::take(body).into());
-                self.stage = Stage::Sent(body.clone(), Instant::now());
-                Some(body)
+        let body = match &mut self.stage {
+            Stage::Open(body) | Stage::Closed(body) if !body.is_empty() => mem::take(body),
+            Stage::Remainder(sender, steps) => {
+                sender.quota = self.quota.bytes();
+                [&encode(sender)[..], steps].concat()
             }
-            _ => None,
-        }
+            _ => return None,
+        };
+        let body: Body = Arc::new(body.into());
+        self.stage = Stage::Sent(body.clone(), Instant::now());
+        Some(body)
+    }
+
+    /// Answers the first step of the remainder with an error, in place of the leader.
+    pub fn refuse_first(&mut self, error: &Reply) {
+        let mut bytes = Vec::new();
+        error.encode(Resp::Two, &mut bytes);
+        let answer = match (&mut self.blocked, self.expected.front()) {
+            (Some(blocked), Some(Expected::Nothing)) => {
+                blocked.ending = Some(error.clone());
+                Answer::Done
+            }
+            _ => Answer::Reply(Encoded::new(error, Duration::ZERO, &bytes)),
+        };
+        self.send();
+        self.accept(
+            [answer, Answer::Summary(Summary::default())]
+                .iter()
+                .flat_map(encode)
+                .collect(),
+        );
     }
 
     /// Takes the leader's reply to the request, for [`answer`](Forwarder::answer).
@@ -219,33 +243,30 @@ impl Forwarder {
     }
 
     /// Turns the answers into replies, if they are here. The steps without an answer form the next request.
-    pub fn answer(&mut self, client: &mut Client, output: &mut Output) -> bool {
+    pub fn answer(&mut self, client: &mut Client, output: &mut Output) -> Option<Summary> {
         let Stage::Answered(body, sent, reply) = &mut self.stage else {
-            return false;
+            return None;
         };
         let (body, time, reply) = (body.clone(), sent.elapsed(), mem::take(reply));
         if self.service.slow_log.is_slow(time) {
             record_time(client, &self.expected, (&body, &reply), time);
         }
-        let mut answered = 0;
-        for answer in values(&reply) {
+        for (answered, answer) in values(&reply).enumerate() {
             self.send_ready(client, output);
-            if let Answer::Lookups([hits, misses]) = answer {
-                self.service.statistics.record_reads(hits, misses);
-            } else {
-                let expected = self.expected.pop_front();
-                let expected = expected.expect("the leader answers only what was asked");
-                send_answer(expected, answer, client, output);
-                answered += 1;
+            if let Answer::Summary(summary) = answer {
+                self.stage = if self.expected.is_empty() {
+                    self.expected.shrink_to(16);
+                    Stage::Open(Vec::new())
+                } else {
+                    remainder(&body, answered)
+                };
+                return Some(summary);
             }
+            let expected = self.expected.pop_front();
+            let expected = expected.expect("the leader answers only what was asked");
+            send_answer(expected, answer, client, output);
         }
-        self.stage = if self.expected.is_empty() {
-            self.expected.shrink_to(16);
-            Stage::Open(Vec::new())
-        } else {
-            Stage::Remainder(without_first_steps(&body, answered))
-        };
-        true
+        unreachable!("a summary follows the answers");
     }
 
     /// Answers all commands of the request with its error.
@@ -278,31 +299,40 @@ impl Forwarder {
             output.reply(name, reply, client.resp);
         }
         self.stage = Stage::Open(Vec::new());
+        self.quota.renew(None);
         losses
     }
 
     /// Drops the commands in progress, and cleans up after a client that has left.
     pub fn clear(&mut self) {
         (self.stage, self.expected) = (Stage::Open(Vec::new()), VecDeque::new());
+        self.quota.renew(None);
         if self.blocked.take().is_some()
             && let Some(message) = self.service.blocked.remove(self.client).result
         {
             unblocked(&message).put_back(&self.log);
         }
         if mem::take(&mut self.is_known) && self.log.open_requests() < MAX_OPEN_REQUESTS {
-            let (client, resp) = (self.client, Resp::Two);
-            clean_up(&self.log, Sender { client, resp }, &Step::Forget);
+            clean_up(&self.log, self.sender(Resp::Two), &Step::Forget);
+        }
+    }
+
+    fn sender(&self, resp: Resp) -> Sender {
+        Sender {
+            client: self.client,
+            resp,
+            quota: self.quota.bytes(),
         }
     }
 
     fn encode(&mut self, resp: Resp, step: &Step<'_>) {
+        let sender = self.sender(resp);
         let Stage::Open(body) = &mut self.stage else {
             unreachable!("a closed request takes no steps");
         };
         if body.is_empty() {
-            let client = self.client;
             body.reserve(256);
-            append(&Sender { client, resp }, body);
+            append(&sender, body);
         }
         append(step, body);
         self.is_known |= matches!(
@@ -386,7 +416,7 @@ fn send_executed(
     output: &mut Output,
 ) {
     put_array_start(queue.len(), output);
-    let mut of_leader = replies.into_iter();
+    let (mut of_leader, mut memory) = (replies.into_iter(), client.memory.sibling());
     for queued in queue {
         let name = queued.command.name;
         if queued.command.runs_at_leader() {
@@ -396,9 +426,7 @@ fn send_executed(
             }
             output.put(reply.bytes);
         } else {
-            // Only `UNWATCH` has nothing to run, because `EXEC` ends the watch anyway.
-            let outcome = queued.command.run(client, &queued.arguments());
-            let (Ok(reply) | Err(reply)) = outcome.unwrap_or(Ok(OK));
+            let reply = queued.run(client, &mut memory);
             client.record_error(name, &reply);
             reply.encode(client.resp, output);
         }
@@ -406,15 +434,13 @@ fn send_executed(
     output.count("exec");
 }
 
-/// Returns the request that has the steps of `body` after the first `count`.
-fn without_first_steps(body: &[u8], count: usize) -> Vec<u8> {
-    let mut rest = body;
-    take::<Sender>(&mut rest).expect("this node has encoded the request");
-    let sender = &body[..body.len() - rest.len()];
+/// Returns the steps of a request after the first `count`.
+fn remainder(mut body: &[u8], count: usize) -> Stage {
+    let sender = take(&mut body).expect("this node has encoded the request");
     for _ in 0..count {
-        take::<Step<'_>>(&mut rest).expect("this node has encoded the request");
+        take::<Step<'_>>(&mut body).expect("this node has encoded the request");
     }
-    [sender, rest].concat()
+    Stage::Remainder(sender, body.to_vec())
 }
 
 /// Offers the commands of a request to the slow log. Together they have taken `time`.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::task::{KeyTask, Scope, Task};
-use crate::base::budget::Use;
+use crate::base::budget::{Reservation, Use};
 use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::KeyBytes;
@@ -16,7 +16,7 @@ use crate::redis::scripts::invocation::{Invocation, NO_KEY};
 use crate::redis::state::client::Client;
 use crate::redis::wire::excerpt;
 use crate::redis::wire::output::BUFFER;
-use crate::redis::wire::reply::{OK, Outcome, Reply};
+use crate::redis::wire::reply::{OK, Reply};
 use crate::redis::workers::Effort;
 
 const REPLY_DROPPED: Reply = Reply::refusal(
@@ -33,6 +33,20 @@ pub(crate) struct Queued {
 impl Queued {
     pub fn arguments(&self) -> Vec<&[u8]> {
         self.arguments.iter().map(Vec::as_slice).collect()
+    }
+
+    /// Runs a command about the server or the connection, and adds the size of its reply to `memory`.
+    pub fn run(&self, client: &mut Client, memory: &mut Reservation) -> Reply {
+        // Only `UNWATCH` has nothing to run, because `EXEC` ends the watch anyway.
+        let outcome = self.command.run(client, &self.arguments());
+        let (Ok(reply) | Err(reply)) = outcome.unwrap_or(Ok(OK));
+        let bytes = memory.bytes() + reply.stored_bytes();
+        if bytes <= BUFFER {
+            memory.set(bytes);
+        } else if !memory.try_cover(bytes, Use::Buffer) {
+            return REPLY_DROPPED;
+        }
+        reply
     }
 
     pub fn logged(&self) -> Vec<Vec<u8>> {
@@ -125,26 +139,13 @@ impl Exec {
             Some(Reply::Array(replies)) => replies.into_iter(),
             Some(aborted) => return aborted,
         };
-        let either = |(Ok(reply) | Err(reply)): Outcome| reply;
         let mut replies = vec![Reply::Nil; self.plans.len()];
         // The batch has paid only for the replies to its tasks.
         let mut memory = client.memory.sibling();
         for ((queued, plan), reply) in self.plans.iter().zip(&mut replies) {
             match plan {
                 Err(error) => *reply = error.clone(),
-                // Only `UNWATCH` has nothing to run, because `EXEC` ends the watch anyway.
-                Ok(Plan::Operations(0)) => {
-                    *reply = queued
-                        .command
-                        .run(client, &queued.arguments())
-                        .map_or(OK, either);
-                    let bytes = memory.bytes() + reply.stored_bytes();
-                    if bytes <= BUFFER {
-                        memory.set(bytes);
-                    } else if !memory.try_cover(bytes, Use::Buffer) {
-                        *reply = REPLY_DROPPED;
-                    }
-                }
+                Ok(Plan::Operations(0)) => *reply = queued.run(client, &mut memory),
                 Ok(Plan::Operations(count)) => {
                     *reply = queued.command.combine(&mut of_tasks, *count)
                 }

@@ -49,6 +49,7 @@ pub(crate) enum Handled {
     AfterPipeline,
     NeedsWorker,
     AfterLogin,
+    AfterMemory,
     /// It reads a key that this frame of the log may change.
     AfterFrame(Index),
 }

@@ -17,7 +17,7 @@ use crate::redis::commands::{pubsub, table};
 use crate::redis::pubsub::names::Kind;
 use crate::redis::sentinel::is_event;
 use crate::redis::state::client::Client;
-use crate::redis::wire::reply::{MAX_WORKING_BYTES, Outcome, Reply, Resp, TOO_MUCH_DATA, count};
+use crate::redis::wire::reply::{Outcome, Reply, Resp, count};
 use crate::sys::Instant;
 
 /// The reply to a command, and the time that it has taken if it is a script.
@@ -106,9 +106,8 @@ pub(super) fn exec(
             bytes += reply.stored_bytes();
             if reply.aborts_request() {
                 return Err(reply);
-            } else if bytes > MAX_WORKING_BYTES {
-                return Err(TOO_MUCH_DATA);
             }
+            workspace.quota.afford(bytes)?;
             replies.push((reply, time));
         }
         Ok(replies)
@@ -145,12 +144,16 @@ fn run_on_each(
     let add = |key, operation| operations.push((key, operation));
     let count = command.plan(arguments, database, workspace.now, add)?;
     workspace.atomically(Undo::Rare, |workspace| {
-        let mut replies = operations.iter().map(|(key, it)| workspace.run(key, it));
-        match command.combine(&mut replies, count) {
-            error if error.is_error() => Err(error),
-            reply if reply.stored_bytes() > workspace.allowance => Err(TOO_MUCH_DATA),
-            reply => Ok(reply),
+        let (mut replies, mut bytes) = (Vec::with_capacity(operations.len()), 0);
+        for (key, operation) in &operations {
+            let reply = replies.push_mut(workspace.run(key, operation));
+            if reply.is_error() {
+                return Err(reply.clone());
+            }
+            bytes += reply.stored_bytes();
+            workspace.quota.afford(bytes)?;
         }
+        Ok(command.combine(&mut replies.into_iter(), count))
     })
 }
 

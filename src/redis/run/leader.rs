@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::command::{self, Timed};
 use super::greeting::Greeting;
-use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Unblocked};
+use super::quota::Quota;
+use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Summary, Unblocked};
 use super::waiters::{Ticket, Waiter, Waiters};
 use super::watches::Watches;
 use super::workspace::{Reach, Source, Workspace};
@@ -207,19 +208,41 @@ impl FrameRun<'_> {
         }
         let sender: Sender = take(&mut steps).expect("the origin has encoded this request");
         let (client, mut answers) = ((received.origin, sender.client), Vec::with_capacity(128));
+        let (quota, mut lack) = (sender.quota + steps.len(), None);
         for step in values(steps) {
-            self.run_step(step, (client, sender), &mut answers);
+            let refused = self.workspace.refused.len();
+            self.workspace.quota = Quota::new(quota);
+            lack = self.run_step(step, (client, sender), &mut answers).err();
+            if lack.is_some() {
+                self.workspace.refused.truncate(refused);
+            }
             self.end_request();
             self.serve_waiters();
             if answers.len() >= self.room || Instant::now() > self.deadline {
                 self.room = 0;
+            }
+            if self.room == 0 || answers.len() >= quota || lack.is_some() {
                 break;
             }
         }
         self.room = self.room.saturating_sub(answers.len());
-        let lookups = mem::take(&mut self.workspace.lookups);
-        append(&Answer::Lookups(lookups), &mut answers);
+        let summary = Summary {
+            lookups: mem::take(&mut self.workspace.lookups),
+            refused: mem::take(&mut self.workspace.refused),
+            lack,
+        };
+        append(&Answer::Summary(summary), &mut answers);
         answers
+    }
+
+    /// Fails with the quota that a command needs at least, if it has stopped for lack of one.
+    fn check_quota(&mut self, reply: &Reply) -> Result<(), usize> {
+        self.workspace.quota.lack(reply).map_or(Ok(()), Err)
+    }
+
+    /// Sets the quota for the commands that no connection can run again.
+    fn use_largest_quota(&mut self) {
+        self.workspace.quota = Quota::largest(&self.workspace.service.requests);
     }
 
     fn greet(&mut self, origin: Seat, greeting: Greeting) {
@@ -229,6 +252,7 @@ impl FrameRun<'_> {
                 .directory
                 .add_name((origin, client), name.into_vec());
         }
+        self.use_largest_quota();
         for message in &greeting.waiters {
             if let Ok(Message::Waiting {
                 sender,
@@ -236,7 +260,10 @@ impl FrameRun<'_> {
                 call,
             }) = decode(message)
             {
-                self.block(&call, (origin, sender.client), sender, ticket);
+                let client = (origin, sender.client);
+                if self.block(&call, client, sender, ticket).is_err() {
+                    self.unblock(client, sender, self.workspace.quota.refusal(), None);
+                }
                 self.end_request();
             }
         }
@@ -248,12 +275,13 @@ impl FrameRun<'_> {
         }
     }
 
+    /// Fails like [`check_quota`](FrameRun::check_quota). The step then has no effect and no answer.
     fn run_step(
         &mut self,
         step: Step<'_>,
         (client, sender): (ClientId, Sender),
         answers: &mut Vec<u8>,
-    ) {
+    ) -> Result<(), usize> {
         let directory = &self.workspace.service.directory;
         match step {
             Step::Command(call) => {
@@ -261,18 +289,25 @@ impl FrameRun<'_> {
                     .workspace
                     .if_allowed(Reach::of(&call), |it| command::run(it, &call, sender.resp));
                 let reply = reply.unwrap_or_else(|refusal| (refusal, Duration::ZERO));
+                self.check_quota(&reply.0)?;
                 let reply = encoded(&reply, sender.resp, &mut self.scratch);
-                return append(&Answer::Reply(reply), answers);
+                append(&Answer::Reply(reply), answers);
+                return Ok(());
             }
             Step::Exec { is_watching, calls } => {
-                let result = if self.end_watch(client) || !is_watching {
+                let result = if !is_watching || self.watch_holds(client) {
                     self.workspace
                         .if_allowed(Reach::Any, |it| command::exec(it, &calls, sender.resp))
                         .flatten()
                 } else {
                     Err(Reply::NilArray)
                 };
-                return self.answer_exec(result, sender.resp, answers);
+                if let Err(error) = &result {
+                    self.check_quota(error)?;
+                }
+                self.observers.watches.end(client);
+                self.answer_exec(result, sender.resp, answers);
+                return Ok(());
             }
             Step::Watch { is_first, keys } => {
                 if is_first {
@@ -288,7 +323,7 @@ impl FrameRun<'_> {
             }
             Step::Block(call) => {
                 let ticket = self.observers.waiters.next_ticket(self.index);
-                self.block(&call, client, sender, ticket);
+                self.block(&call, client, sender, ticket)?;
             }
             Step::Cancel => {
                 self.observers.waiters.remove(client);
@@ -306,6 +341,7 @@ impl FrameRun<'_> {
             }
         }
         append(&Answer::Done, answers);
+        Ok(())
     }
 
     fn answer_exec(
@@ -327,10 +363,13 @@ impl FrameRun<'_> {
             self.scratch.len()
         }));
         let mut start = 0;
-        let encoded = replies
-            .iter()
-            .zip(ends)
-            .map(|(reply, end)| describe(reply, &self.scratch[mem::replace(&mut start, end)..end]));
+        let encoded = replies.iter().zip(ends).map(|((reply, time), end)| {
+            Encoded::new(
+                reply,
+                *time,
+                &self.scratch[mem::replace(&mut start, end)..end],
+            )
+        });
         append(&Answer::Executed(encoded.collect()), answers);
     }
 
@@ -357,11 +396,10 @@ impl FrameRun<'_> {
         self.end_request();
     }
 
-    /// Ends a client's watch, and returns true if it had one that is unbroken.
-    fn end_watch(&mut self, client: ClientId) -> bool {
+    fn watch_holds(&mut self, client: ClientId) -> bool {
         let keys = self.observers.watches.keys_of(client).to_vec();
         self.delete_expired(keys.iter().map(|key| &key[..]));
-        self.observers.watches.end(client)
+        self.observers.watches.holds(client)
     }
 
     fn plan_wait(&self, call: &Call<'_>) -> Result<(Operation, Arc<Wait>), Reply> {
@@ -370,17 +408,28 @@ impl FrameRun<'_> {
         Ok(planned.expect("the origin has found that the command may block"))
     }
 
-    fn block(&mut self, call: &Call<'_>, client: ClientId, sender: Sender, ticket: Ticket) {
+    fn block(
+        &mut self,
+        call: &Call<'_>,
+        client: ClientId,
+        sender: Sender,
+        ticket: Ticket,
+    ) -> Result<(), usize> {
         let (operation, wait) = match self.plan_wait(call) {
             Ok(planned) => planned,
-            Err(error) => return self.unblock(client, sender, error, None),
+            Err(error) => {
+                self.unblock(client, sender, error, None);
+                return Ok(());
+            }
         };
         let (Ok(reply) | Err(reply)) = self
             .workspace
             .if_allowed(Reach::Any, |it| it.run(b"", &operation));
+        self.check_quota(&reply)?;
         if !reply.is_nil() {
             let taken_by = wait.undo.as_ref().map(|_| call.clone());
-            return self.unblock(client, sender, reply, taken_by);
+            self.unblock(client, sender, reply, taken_by);
+            return Ok(());
         }
         // The first attempt may have changed a key, as `XREADGROUP` does, and that must not wake this waiter.
         self.end_request();
@@ -401,11 +450,13 @@ impl FrameRun<'_> {
                 wait,
             },
         );
+        Ok(())
     }
 
     /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.
     fn serve_waiters(&mut self) {
         while let Some((key, demands)) = self.observers.waiters.take_ready() {
+            self.use_largest_quota();
             for demand in &demands {
                 self.serve_queue(&key, demand);
             }
@@ -415,8 +466,11 @@ impl FrameRun<'_> {
     fn serve_queue(&mut self, key: &[u8], demand: &Demand) {
         let mut from = 0;
         while let Some((ticket, waiter)) = self.observers.waiters.next(key, demand, from) {
-            let (client, reply) = (waiter.client, self.workspace.run(b"", &waiter.operation));
+            let (client, mut reply) = (waiter.client, self.workspace.run(b"", &waiter.operation));
             from = ticket + 1;
+            if self.check_quota(&reply).is_err() {
+                reply = self.workspace.quota.refusal();
+            }
             if !reply.is_nil() {
                 let waiter = self.observers.waiters.remove(client);
                 let waiter = waiter.expect("the waiter has just been found");
@@ -444,6 +498,7 @@ impl FrameRun<'_> {
     }
 
     fn put_back(&mut self, call: &Call<'_>, reply: &[u8]) {
+        self.use_largest_quota();
         let items = Reply::Array(
             strings_in(reply)
                 .map(|it| Reply::Bytes(it.into()))
@@ -459,19 +514,8 @@ impl FrameRun<'_> {
     }
 }
 
-fn encoded<'a>(reply: &Timed, resp: Resp, scratch: &'a mut Vec<u8>) -> Encoded<'a> {
+fn encoded<'a>((reply, time): &Timed, resp: Resp, scratch: &'a mut Vec<u8>) -> Encoded<'a> {
     scratch.clear();
-    reply.0.encode(resp, scratch);
-    describe(reply, scratch)
-}
-
-fn describe<'a>((reply, time): &Timed, bytes: &'a [u8]) -> Encoded<'a> {
-    Encoded {
-        bytes,
-        refusal: match reply {
-            Reply::Error(_, refusal) => *refusal,
-            _ => None,
-        },
-        micros: time.as_micros() as u64,
-    }
+    reply.encode(resp, scratch);
+    Encoded::new(reply, *time, scratch)
 }

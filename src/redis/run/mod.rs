@@ -12,6 +12,7 @@
 //! | `script` | Runs a script, and the commands that it calls. |
 //! | `workspace` | Holds the keys that commands have opened, and can undo their changes. |
 //! | `catalog` | Lists the keys for `SCAN` and its relatives. |
+//! | `quota` | Limits the memory that a command takes. |
 //! | `greeting` | Tells a new leader about the waiters and subscribers of an origin. |
 //! | `steps` | Defines what the origin and the leader tell each other. |
 
@@ -19,6 +20,7 @@ mod catalog;
 mod command;
 mod greeting;
 pub(super) mod leader;
+pub(super) mod quota;
 pub(super) mod read;
 mod script;
 pub(super) mod steps;

@@ -1,6 +1,7 @@
 //! Answers a command that only reads at its origin, without a message.
 
 use super::command::run_on_keys;
+use super::quota::Quota;
 use super::workspace::{Source, Workspace};
 use crate::protocol::databases::Database;
 use crate::protocol::header::has_header;
@@ -9,7 +10,7 @@ use crate::redis::commands::definition::{Command, Handler};
 use crate::redis::commands::operation::Operation;
 use crate::redis::scripts::interpreters::BRIEF_RUN;
 use crate::redis::state::service::Service;
-use crate::redis::wire::reply::{Reply, TOO_MUCH_DATA};
+use crate::redis::wire::reply::Reply;
 use crate::redis::workers::Effort;
 use crate::store::local::{Local, Obstacle, Read};
 use crate::store::table::Row;
@@ -17,20 +18,36 @@ use crate::store::table::Row;
 /// A reply, and the numbers of keys that the read has and has not found.
 pub(crate) type Found = (Reply, [u64; 2]);
 
-/// Makes one attempt at a read. Returns None if it needs more effort.
+/// Why a read has no reply yet.
+pub(crate) enum Unanswered {
+    Obstacle(Obstacle),
+    /// It needs at least this quota.
+    Lack(usize),
+}
+
+impl From<Obstacle> for Unanswered {
+    fn from(obstacle: Obstacle) -> Unanswered {
+        Unanswered::Obstacle(obstacle)
+    }
+}
+
+/// Makes one attempt at a read, with a quota of this many bytes.
 pub(crate) fn attempt(
     (service, local, read): (&Service, &Local, &Read<'_>),
     (command, arguments): (&Command, &[&[u8]]),
     database: Database,
-    effort: Effort,
-) -> Result<Option<Found>, Obstacle> {
+    (quota, effort): (usize, Effort),
+) -> Result<Found, Unanswered> {
     if command.name == "get"
         && let Some(key) = database.stored(arguments[0])
     {
         let value = read.get(Key::new(&key))?.and_then(|entry| entry.value);
-        if !value.as_deref().is_some_and(has_header) {
+        if value
+            .as_deref()
+            .is_none_or(|it| it.len() <= quota && !has_header(it))
+        {
             let lookups = counted(value.is_some());
-            return Ok(Some((Reply::value(value), lookups)));
+            return Ok((Reply::value(value), lookups));
         }
     }
     let time = local.clock();
@@ -39,17 +56,18 @@ pub(crate) fn attempt(
         && let Ok((key, query @ Operation::Query(..))) = command.plan_one(arguments, database, now)
         && let Some(found) = read.inspect(Key::new(&key), |row| in_place(&query, row))?
     {
-        return Ok(Some(found));
+        return Ok(found);
     }
     let mut workspace = Workspace::new(service, local, Source::Table(read), time);
-    if effort == Effort::Brief {
-        workspace.allowance = BRIEF_RUN.memory;
-    }
+    workspace.quota = Quota::new(match effort {
+        Effort::Brief => quota.min(BRIEF_RUN.memory),
+        Effort::Unlimited => quota,
+    });
     let reply = run_on_keys(&mut workspace, command, database, arguments);
-    match workspace.obstacle {
-        Some(obstacle) => Err(obstacle),
-        None if effort == Effort::Brief && reply == TOO_MUCH_DATA => Ok(None),
-        None => Ok(Some((reply, workspace.lookups))),
+    match (workspace.obstacle, workspace.quota.lack(&reply)) {
+        (Some(obstacle), _) => Err(obstacle.into()),
+        (None, Some(bytes)) => Err(Unanswered::Lack(bytes)),
+        (None, None) => Ok((reply, workspace.lookups)),
     }
 }
 

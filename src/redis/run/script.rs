@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use log::log;
 
+use super::steps::RefusedCall;
 use super::workspace::Workspace;
 use crate::auth::Principal;
-use crate::node::redis_errors::Refusal;
 use crate::protocol::databases::Database;
 use crate::redis::commands::definition::{Caller, Command, Context, Eval, Handler, declared_keys};
 use crate::redis::commands::key_state::Undo;
@@ -45,8 +45,15 @@ pub(super) fn eval(
         resp,
     };
     let time = LONG_RUN.time.saturating_sub(workspace.script_time);
-    let limits = Limits { time, ..LONG_RUN };
-    workspace.atomically(Undo::Rare, |workspace| {
+    // Only one script runs at a time, so its client reserves nothing for it.
+    let memory = LONG_RUN.memory.min(service.requests.claim_with_loan() / 3);
+    let limits = Limits {
+        time,
+        memory,
+        ..LONG_RUN
+    };
+    let earlier = workspace.refused.len();
+    let outcome = workspace.atomically(Undo::Rare, |workspace| {
         let mut host = ScriptHost {
             workspace,
             run_command,
@@ -60,13 +67,20 @@ pub(super) fn eval(
         let result = service
             .interpreters
             .with(|lua| lua.run(&cached.script, &arguments, limits, &mut host))?;
-        result.map_err(|stopped| match stopped {
+        let reply = result.map_err(|stopped| match stopped {
             Stopped::ByHost => host.abort.expect("the host has said why"),
             Stopped::Time => scripts::out_of_time(),
-            Stopped::Memory => scripts::out_of_memory(LONG_RUN.memory),
+            Stopped::Memory => scripts::out_of_memory(memory),
             Stopped::Values => scripts::TOO_MANY_VALUES,
-        })
-    })
+        })?;
+        workspace.quota.afford(reply.stored_bytes()).map(|()| reply)
+    });
+    if let Ok(Reply::Error(..)) | Err(_) = outcome
+        && let [.., last] = &mut workspace.refused[earlier..]
+    {
+        last.error = None;
+    }
+    outcome
 }
 
 struct ScriptHost<'w, 'a> {
@@ -125,20 +139,19 @@ impl ScriptHost<'_, '_> {
         self.lines += 1;
         self.lines <= MAX_LINES
     }
-
-    fn report(&mut self, refusal: Refusal, name: &[u8]) {
-        if self.may_report() {
-            let errors = self.workspace.service.errors();
-            errors.refuse(refusal, &quoted(name), "a script");
-        }
-    }
 }
 
 impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, words: &[&[u8]]) -> Option<Reply> {
         let (Ok(reply) | Err(reply)) = self.execute(words);
-        if let Reply::Error(_, Some(refusal)) = reply {
-            self.report(refusal, words[0]);
+        if let Reply::Error(text, Some(refusal)) = &reply
+            && self.may_report()
+        {
+            self.workspace.refused.push(RefusedCall {
+                command: quoted(words[0]).into(),
+                refusal: *refusal,
+                error: Some(text.to_string()),
+            });
         }
         if reply.aborts_request() {
             self.abort = Some(reply);

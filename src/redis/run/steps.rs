@@ -4,6 +4,7 @@
 //! origin sends the others again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize, Serializer};
 use serde_bytes::Bytes;
@@ -22,6 +23,8 @@ pub(crate) struct Sender {
     /// The client's id at its origin.
     pub client: i64,
     pub resp: Resp,
+    /// The bytes of each step's [quota](super::quota), beyond the size of the request.
+    pub quota: usize,
 }
 
 #[derive(Clone, Deserialize)]
@@ -86,7 +89,19 @@ pub(crate) struct Encoded<'a> {
     pub micros: u64,
 }
 
-impl Encoded<'_> {
+impl<'a> Encoded<'a> {
+    /// `bytes` are the encoded `reply`, and `time` is how long its script has run.
+    pub fn new(reply: &Reply, time: Duration, bytes: &'a [u8]) -> Encoded<'a> {
+        Encoded {
+            bytes,
+            refusal: match reply {
+                Reply::Error(_, refusal) => *refusal,
+                _ => None,
+            },
+            micros: time.as_micros() as u64,
+        }
+    }
+
     /// Returns the reply if it is an error.
     pub fn error(&self) -> Option<Reply> {
         let text = self.bytes.strip_prefix(b"-")?.trim_ascii_end();
@@ -102,8 +117,26 @@ pub(crate) enum Answer<'a> {
     /// The replies to the commands of a transaction.
     Executed(Vec<Encoded<'a>>),
     Done,
-    /// Follows the last answer, and counts the keys that the steps have and have not found.
-    Lookups([u64; 2]),
+    /// Follows the last answer.
+    Summary(Summary),
+}
+
+/// A command that a script has called, and that has been refused.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RefusedCall {
+    pub command: String,
+    pub refusal: Refusal,
+    /// The error, unless the script has ended with it. The connection counts that one anyway.
+    pub error: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Summary {
+    /// The numbers of keys that the steps have and have not found.
+    pub lookups: [u64; 2],
+    pub refused: Vec<RefusedCall>,
+    /// The quota that the next step needs at least, if it has stopped for lack of one.
+    pub lack: Option<usize>,
 }
 
 /// What a frame brings to a member's Redis port.

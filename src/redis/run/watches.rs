@@ -53,10 +53,14 @@ impl Watches {
         }
     }
 
-    /// Ends a client's watch. Returns true if it had one, and none of its keys has changed.
-    pub fn end(&mut self, client: ClientId) -> bool {
+    /// Returns true if the client has a watch, and none of its keys has changed.
+    pub fn holds(&self, client: ClientId) -> bool {
+        self.by_client.get(&client).is_some_and(|it| !it.is_broken)
+    }
+
+    pub fn end(&mut self, client: ClientId) {
         let Some(watch) = self.by_client.remove(&client) else {
-            return false;
+            return;
         };
         for key in watch.keys {
             if let Some(clients) = self.by_key.get_mut(&key) {
@@ -66,6 +70,5 @@ impl Watches {
                 }
             }
         }
-        !watch.is_broken
     }
 }

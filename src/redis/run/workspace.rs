@@ -21,6 +21,8 @@ use self::room::Counted;
 pub(super) use self::room::Reach;
 use self::undo::Savepoint;
 use super::catalog::TableCatalog;
+use super::quota::Quota;
+use super::steps::RefusedCall;
 use crate::protocol::databases::Database;
 use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::versions::Entry;
@@ -75,8 +77,8 @@ pub(super) struct Workspace<'a> {
     pub messages: Vec<(Seat, Vec<u8>)>,
     /// The date at which all commands take effect.
     pub now: i64,
-    /// The most bytes that one command may build or search.
-    pub allowance: usize,
+    pub quota: Quota,
+    pub refused: Vec<RefusedCall>,
     /// Why the source could not give a key. No reply counts then.
     pub obstacle: Option<Obstacle>,
     /// The time that the scripts of the present request have taken.
@@ -116,7 +118,8 @@ impl<'a> Workspace<'a> {
             now: time + skew,
             skew,
             is_limited: matches!(source, Source::Frame(draft) if draft.is_limited()),
-            allowance: MAX_WORKING_BYTES,
+            quota: Quota::new(MAX_WORKING_BYTES),
+            refused: Vec::new(),
             obstacle: None,
             script_time: Duration::ZERO,
             source,
@@ -151,6 +154,10 @@ impl<'a> Workspace<'a> {
     pub fn run(&mut self, key: &[u8], operation: &Operation) -> Reply {
         let outcome = match operation {
             Operation::Across(procedure) => self.run_procedure(procedure),
+            // It may reply with the value that it replaces, and then exceed the quota after its change.
+            Operation::Update(..) | Operation::Deletion(_) if self.exceeds_quota(key) => {
+                self.atomically(Undo::Rare, |it| it.run_on_key(key, operation))
+            }
             _ => self.run_on_key(key, operation),
         };
         let (Ok(reply) | Err(reply)) = outcome;
@@ -214,25 +221,40 @@ impl<'a> Workspace<'a> {
             self.skip_reading(key, operation);
             self.open_to_write(key)?
         };
-        let (state, room) = (
-            &mut self.slots[position].state,
-            self.allowance.saturating_sub(self.kept),
-        );
-        let pay = |bytes| if bytes > room { Err(()) } else { Ok(()) };
-        let reply = operation.apply(state, pay);
+        let (state, quota) = (&mut self.slots[position].state, &mut self.quota);
+        if let Operation::Update(..) = operation {
+            quota.afford(operation.written_length(state))?;
+        }
+        let reply = operation.apply(state, |bytes| quota.afford(self.kept + bytes));
         self.copied += mem::take(&mut state.computed_bytes);
         self.lookups[0] += mem::take(&mut state.hits);
         self.lookups[1] += mem::take(&mut state.misses);
-        reply.map_err(|()| TOO_MUCH_DATA)
+        // An edit has paid for its reply in advance.
+        match &reply {
+            _ if operation.edits_collection() => (),
+            Ok(Reply::Stored(_, range)) => quota.afford(range.len())?,
+            Ok(Reply::Bytes(bytes)) => quota.afford(bytes.len())?,
+            _ => (),
+        }
+        reply
+    }
+
+    fn exceeds_quota(&mut self, key: &[u8]) -> bool {
+        let quota = self.quota.bytes();
+        let is_longer = |state: &KeyState| state.kind().is_none() && state.len() > quota;
+        self.peek(key).is_ok_and(is_longer)
     }
 
     fn run_procedure(&mut self, procedure: &Procedure) -> Outcome {
-        let (allowance, kept) = (self.allowance, self.kept);
-        let mut allow = |bytes| bytes <= allowance;
+        let (quota, kept, mut wanted) = (self.quota.bytes(), self.kept, 0);
+        let mut allow = |bytes| {
+            wanted = bytes;
+            bytes <= quota
+        };
         let mut meter = Meter::new(&mut allow);
         let outcome = self.atomically(Undo::Likely, |keys| (procedure.run)(keys, &mut meter));
         (self.kept, self.copied) = (kept, self.copied + meter.spent);
-        outcome
+        outcome.or_else(|error| self.quota.afford(wanted).and(Err(error)))
     }
 
     /// Returns the position of a key's slot. It reads the key first if it has none.
@@ -385,8 +407,7 @@ impl Keys for Workspace<'_> {
         self.kept += reply.stored_bytes();
         match reply {
             error if error.is_error() => Err(error),
-            _ if self.kept > self.allowance => Err(TOO_MUCH_DATA),
-            reply => Ok(reply),
+            reply => self.quota.afford(self.kept).map(|()| reply),
         }
     }
 

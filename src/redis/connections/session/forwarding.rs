@@ -2,6 +2,7 @@
 
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Poll;
 
 use super::Session;
 use super::blocked::{MAX_KEYS, NO_MEMORY, TOO_MANY_KEYS};
@@ -12,8 +13,8 @@ use crate::redis::connections::forwarder::{
 };
 use crate::redis::execution::need::{LogCall, Need};
 use crate::redis::execution::pipeline::Handled;
-use crate::redis::run::read;
-use crate::redis::run::steps::{Call, Step, Words};
+use crate::redis::run::read::{self, Unanswered};
+use crate::redis::run::steps::{Call, Step, Summary, Words};
 use crate::redis::wire::input::Input;
 use crate::redis::wire::output::Output;
 use crate::redis::wire::reply::{OK, Reply};
@@ -126,19 +127,58 @@ impl Session {
         if effort == Effort::Brief && forwarder.needs_worker() {
             return Some(Need::Worker);
         }
-        if forwarder.answer(&mut self.client, &mut self.output) {
+        if let Some(summary) = forwarder.answer(&mut self.client, &mut self.output) {
+            self.record(&summary);
             if self.client.is_closing {
                 self.end = Some(Ok(()));
             }
             self.review_blocked();
-            self.settle();
+            self.renew_quota(summary.lack);
             return None;
         }
-        // The rest of a request with large replies waits until the client has read the first ones.
-        if !has_room && forwarder.is_remainder() {
-            return None;
+        if forwarder.is_remainder() {
+            // The rest of a request with large replies waits until the client has read the first ones.
+            if !has_room {
+                return None;
+            }
+            match self.poll_quota() {
+                Poll::Ready(Ok(())) => (),
+                Poll::Ready(Err(error)) => {
+                    of(&mut self.forwarder).refuse_first(&error);
+                    return self.run_forwarded(input, effort);
+                }
+                Poll::Pending => return Some(Need::Memory),
+            }
         }
-        forwarder.send().map(LogCall::Submit).map(Need::Log)
+        of(&mut self.forwarder)
+            .send()
+            .map(LogCall::Submit)
+            .map(Need::Log)
+    }
+
+    fn record(&self, summary: &Summary) {
+        let (service, [hits, misses]) = (&self.client.service, summary.lookups);
+        service.statistics.record_reads(hits, misses);
+        for call in &summary.refused {
+            let script = format_args!("a script of {}", self.client.profile);
+            service.errors().refuse(call.refusal, &call.command, script);
+            call.error.iter().for_each(|it| service.errors().count(it));
+        }
+    }
+
+    /// Waits for the memory of the next command's quota.
+    fn poll_quota(&mut self) -> Poll<Result<(), Reply>> {
+        match of(&mut self.forwarder).quota.poll() {
+            // The replies that are waiting may be all that is in the way.
+            Poll::Ready(Err(_)) if !self.output.is_empty() => Poll::Pending,
+            polled => polled.map_err(Reply::from),
+        }
+    }
+
+    fn renew_quota(&mut self, lack: Option<usize>) {
+        // The output takes over the replies first, so that nobody else gets their memory in between.
+        self.settle();
+        of(&mut self.forwarder).quota.renew(lack);
     }
 
     /// Takes the result of a [`LogCall`].
@@ -225,30 +265,64 @@ impl Session {
         arguments: &[&[u8]],
         effort: Effort,
     ) -> Option<Handled> {
+        let outcome = match self.poll_quota() {
+            Poll::Ready(Ok(())) => self.attempt_read(command, arguments, effort),
+            Poll::Ready(Err(error)) => Ok(error),
+            Poll::Pending => return Some(Handled::AfterMemory),
+        };
+        let quota = &of(&mut self.forwarder).quota;
+        let (bytes, is_raised) = (quota.bytes(), quota.is_raised());
+        match outcome {
+            Ok(reply) => {
+                self.answer(command.name, &reply);
+                if is_raised {
+                    self.renew_quota(None);
+                }
+                Some(Handled::Taken)
+            }
+            Err(Unanswered::Lack(needed)) if needed <= bytes => Some(Handled::NeedsWorker),
+            Err(Unanswered::Lack(needed)) => {
+                of(&mut self.forwarder).quota.renew(Some(needed));
+                self.read_here(command, arguments, effort)
+            }
+            Err(Unanswered::Obstacle(Obstacle::Tail(index))) => Some(Handled::AfterFrame(index)),
+            Err(Unanswered::Obstacle(Obstacle::NeedsLeader)) => None,
+        }
+    }
+
+    fn attempt_read(
+        &mut self,
+        command: &'static Command,
+        arguments: &[&[u8]],
+        effort: Effort,
+    ) -> Result<Reply, Unanswered> {
         let (service, forwarder) = (&self.client.service, of(&mut self.forwarder));
         let (local, reading) = (&*forwarder.log.local, forwarder.reading.take());
-        local.check_serving().ok()?;
+        local.check_serving().map_err(|_| Obstacle::NeedsLeader)?;
         let read = match reading {
             None => local.read(),
             Some(Reading { arrived, failure }) => match failure {
                 None => local.read_again(arrived),
-                Some(error) => return Some(self.refuse(command.name, &error.into())),
+                Some(error) => return Ok(error.into()),
             },
         };
         let (source, database) = ((&**service, local, &read), self.client.database);
-        match read::attempt(source, (command, arguments), database, effort) {
-            Ok(Some((reply, [hits, misses]))) => {
-                service.statistics.record_reads(hits, misses);
-                self.answer(command.name, &reply);
-                Some(Handled::Taken)
+        let limits = (forwarder.quota.bytes(), effort);
+        let found = read::attempt(source, (command, arguments), database, limits);
+        match &found {
+            Ok((_, [hits, misses])) => {
+                service.statistics.record_reads(*hits, *misses);
+                local.local_reads.fetch_add(1, Relaxed);
             }
-            Ok(None) => Some(Handled::NeedsWorker),
-            Err(Obstacle::Tail(index)) => {
+            Err(Unanswered::Obstacle(Obstacle::NeedsLeader)) => {
+                local.forwarded_reads.fetch_add(1, Relaxed);
+            }
+            Err(Unanswered::Obstacle(Obstacle::Tail(_))) => {
                 let (arrived, failure) = (read.arrived, None);
                 forwarder.reading = Some(Reading { arrived, failure });
-                Some(Handled::AfterFrame(index))
             }
-            Err(Obstacle::NeedsLeader) => None,
+            Err(Unanswered::Lack(_)) => (),
         }
+        found.map(|(reply, _)| reply)
     }
 }

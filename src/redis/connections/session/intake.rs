@@ -140,6 +140,7 @@ impl Session {
                 Handled::Taken => input.consume(length),
                 Handled::AfterPipeline => break,
                 Handled::NeedsWorker => return Some(Need::Worker),
+                Handled::AfterMemory => return Some(Need::Memory),
                 Handled::AfterLogin => return Some(Need::Login),
                 Handled::AfterFrame(index) => return Some(Need::Log(LogCall::Await(index))),
             }

@@ -122,6 +122,7 @@ impl Workspace<'_> {
         let growth = |(slot, now): (&Slot, &Counted)| Growth {
             point: slot.point,
             bytes: now.bytes - slot.counted.bytes,
+            written: slot.state.footprint(),
             is_addition: is_addition(&(slot, now)),
         };
         self.draft()
