@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
-from servers import Connection, free_port, parser, spawn, store_options, wait_until
+from servers import Connection, free_port, parser, spawn, wait_until
 
 KEYS = 1_000_000
 ITEM, ITEMS = "x" * 1000, 250_000
@@ -30,7 +30,7 @@ class Node:
         self.stack, self.thrift, self.port = stack, free_port(), free_port()
         directory = stack.enter_context(TemporaryDirectory())
         self.command = [str(commands.resolve() / "storeserver"), "--bind", "127.0.0.1", "--data", directory]
-        self.command += ["-p", str(self.thrift), "--redis", str(self.port), *store_options()]
+        self.command += ["-p", str(self.thrift), "--redis", str(self.port)]
         self.command += ["-h", f"127.0.0.1:{peer.thrift}"] if peer else ["--bootstrap"]
         self.start()
 

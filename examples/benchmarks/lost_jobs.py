@@ -26,7 +26,7 @@ from pathlib import Path
 
 from hosts import Host
 from queue_processes import Clients
-from servers import Connection, spawn, store_options, tool, wait_until
+from servers import Connection, spawn, tool, wait_until
 
 REDIS, SENTINEL, THRIFT = 6379, 26379, 9900
 PARTITION_SECONDS = 15
@@ -65,7 +65,7 @@ def install_store(machine: Machine, first: Machine, commands: Path) -> None:
     options += f" --redis-sentinel jobs --redis-sentinel-port {SENTINEL}"
     options += " --bootstrap" if machine is first else f" --host {first.address}:{THRIFT} --wait-for-peers"
     server = str(commands.resolve() / "storeserver")
-    machine.commands = [[server, "--data", str(machine.disk), *options.split(), *store_options()]]
+    machine.commands = [[server, "--data", str(machine.disk), *options.split()]]
 
 
 def install_valkey(machine: Machine, first: Machine, _: Path) -> None:

@@ -1,6 +1,6 @@
 """Starts store nodes, Redis and etcd on loopback for a measurement, and kills them afterwards.
 
-With BENCHMARK_LOG=1 in the environment, the store nodes run on the log. The first of them is then the leader.
+With THRIFTY_ONE_LOG=true in the environment, the store nodes run on the log. The first of them is then the leader.
 """
 
 from __future__ import annotations
@@ -110,11 +110,6 @@ def address_for_peers(stack: ExitStack, port: int, round_trip: float) -> str:
     return relay.ADDRESS
 
 
-def store_options() -> list[str]:
-    """Returns the options that all store nodes get."""
-    return ["--one-log"] if os.environ.get("BENCHMARK_LOG") else []
-
-
 def start_store(
     stack: ExitStack,
     commands: Path,
@@ -134,7 +129,6 @@ def start_store(
         join = ["-h", nodes[0].thrift] if nodes else ["--bootstrap"]
         options = ["--bind", "127.0.0.1", "-p", str(thrift), "--redis", str(port), *join, *more]
         options += ["--advertise", address_for_peers(stack, thrift, round_trip)]
-        options += store_options()
         process = spawn(stack, [*launcher, str(commands.resolve() / "storeserver"), *options])
         nodes.append(Server(process, port, f"127.0.0.1:{thrift}", tls))
         wait_until("the store has settled", lambda: all(is_settled(node, len(nodes)) for node in nodes))

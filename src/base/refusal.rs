@@ -102,6 +102,12 @@ pub struct StoreError {
 }
 
 impl StoreError {
+    /// Turns the refusal of one attempt into the unknown outcome of the whole write.
+    pub(crate) fn after_earlier_attempt(self) -> StoreError {
+        let reason = format!("{self}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
+        RefusalKind::OutcomeUnknown.because(reason)
+    }
+
     /// Returns the kind of this refusal.
     pub fn kind(&self) -> RefusalKind {
         self.kind

@@ -183,11 +183,11 @@ struct Options {
 
     /// Delay before each page of keys is copied to another node (for tests)
     #[cfg(feature = "testing")]
-    #[arg(long, value_name = "MILLIS", default_value_t = 0, hide = true)]
-    page_delay: u64,
+    #[arg(long, value_name = "MILLIS", hide = true)]
+    page_delay: Option<u64>,
 
     /// Run the store on one log (experimental)
-    #[arg(long, hide = true)]
+    #[arg(long, hide = true, env = "THRIFTY_ONE_LOG")]
     one_log: bool,
 
     #[command(flatten, next_help_heading = "Redis protocol")]
@@ -368,6 +368,11 @@ fn run_on_log(
     let is_copy = options.restore_as.is_some() || stored.origin() != Origin::Original;
     let ignores_peers = is_refounding || (is_copy && !options.node.names_peers());
     if let Some((_, id)) = stored.network().and_then(|it| it.split_once('/')) {
+        if let Some(wanted) = bind.network.as_ref().filter(|it| *it != id) {
+            return Err(Error::Data(format!(
+                "the data directory belongs to the cluster {id}, not to {wanted}; check --network and --data"
+            )));
+        }
         bind.network = Some(id.to_owned());
     }
     let node = bind_node(options, &mut bind, is_returning || is_refounding)?;
@@ -401,6 +406,10 @@ fn run_on_log(
         founders: cluster_size.or(listed_founders(&peers)).unwrap_or(1),
         is_forced,
         is_refounding,
+        page_delay: cfg_select! {
+            feature = "testing" => options.page_delay.map(std::time::Duration::from_millis),
+            _ => None,
+        },
     };
     let store = LogStore::new(node.clone(), settings, stored);
     let leaving = store.clone();
@@ -519,7 +528,9 @@ fn run(
         store.use_directory(directory, is_forced)?;
     }
     #[cfg(feature = "testing")]
-    store.delay_pages(std::time::Duration::from_millis(options.page_delay));
+    store.delay_pages(std::time::Duration::from_millis(
+        options.page_delay.unwrap_or(0),
+    ));
     let handler = StoreHandler::new(store);
     let store = handler.clone();
     cli::end_node_on_signals(&node, move || store.at_risk());

@@ -317,11 +317,11 @@ impl WriteRequest {
     /// Adapts the refusal of one attempt to the whole write. An attempt at another process may have taken effect,
     /// and only an absent member may know of it.
     pub fn refusal_of_attempt(&self, refusal: StoreError) -> StoreError {
-        if !self.is_retry {
-            return refusal;
+        if self.is_retry {
+            refusal.after_earlier_attempt()
+        } else {
+            refusal
         }
-        let reason = format!("{refusal}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}");
-        RefusalKind::OutcomeUnknown.because(reason)
     }
 
     /// Returns why a cluster with legacy nodes cannot execute this write, or None if it can.

@@ -4,6 +4,8 @@
 //! limits here are therefore meant for usual loads. For all others, the node measures its memory, and lowers the limit
 //! for keys and values while it is short. Large requests may borrow the memory that keys and values leave free.
 
+use serde::{Deserialize, Serialize};
+
 use super::work_memory::{WRITE_COPIES, WorkMemory};
 use crate::base::refusal::{RefusalKind, StoreError};
 
@@ -30,7 +32,7 @@ const VALUE_DIVISOR: usize = 24;
 /// on the disk.
 const DISK_COPIES: usize = 12;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Container {
     pub bytes: usize,
     has_disk: bool,
@@ -104,13 +106,21 @@ impl Container {
                  raise the container's limit"
             )));
         }
-        let free = self.bytes.saturating_sub(self.overhead() + counted / 4 * 5);
-        let room = free.max(self.bytes / 4);
-        let mut max = room / WRITE_COPIES;
         // A full node must still let its clients drain a large collection.
-        if self.has_disk && length > room / DISK_COPIES && length >= stored_length() {
-            max = room / DISK_COPIES;
+        if self.has_disk && length > self.room(counted) / DISK_COPIES && length >= stored_length() {
+            return self.check_copies(length, DISK_COPIES, counted);
         }
+        self.check_copies(length, WRITE_COPIES, counted)
+    }
+
+    /// Checks that this many copies of a value fit beside `counted` bytes.
+    pub fn check_copies(
+        self,
+        length: usize,
+        copies: usize,
+        counted: usize,
+    ) -> Result<(), StoreError> {
+        let (size, max) = (self.bytes >> 20, self.room(counted) / copies);
         if length > max {
             return Err(RefusalKind::OutOfSpace.because(format!(
                 "the value has {length} bytes, but a container of {size} MiB that is this full has room to write only \
@@ -118,6 +128,20 @@ impl Container {
             )));
         }
         Ok(())
+    }
+
+    fn room(self, counted: usize) -> usize {
+        let free = self.bytes.saturating_sub(self.overhead() + counted / 4 * 5);
+        free.max(self.bytes / 4)
+    }
+
+    /// Returns the error for a write that does not fit beside `counted` bytes.
+    pub fn refusal(self, counted: usize) -> StoreError {
+        RefusalKind::OutOfSpace.because(format!(
+            "the memory for keys and values is full ({counted} bytes are used in a container of {} MiB); delete keys, \
+             add nodes, or raise the container's limit and any --max-memory",
+            self.bytes >> 20
+        ))
     }
 
     /// Returns the most counted bytes that a node can hold, and load again after a restart.

@@ -56,6 +56,8 @@ pub(crate) struct Settings {
     pub is_forced: bool,
     /// True if the node founds a store alone, with the keys of its directory.
     pub is_refounding: bool,
+    /// `--page-delay`, which only tests have.
+    pub page_delay: Option<Duration>,
 }
 
 /// Cloning is cheap, and all clones share one store.
@@ -78,6 +80,7 @@ pub(crate) struct LogStore {
     record: Arc<NodeRecord>,
     cache: Arc<CacheKeys>,
     founders: usize,
+    page_delay: Option<Duration>,
 }
 
 impl LogStore {
@@ -169,6 +172,7 @@ impl LogStore {
             max_collection,
             work_memory: Arc::new(settings.work_memory),
             founders,
+            page_delay: settings.page_delay,
         }
     }
 
@@ -186,7 +190,9 @@ impl LogStore {
         self.spawn("claim", |store| store.rivals.watch_for_twin());
         self.legacy.on_ring_change();
         self.spawn("legacy", |store| store.legacy.sweep());
-        self.spawn("mover", |store| moves::run(&store.log, &store.received));
+        self.spawn("mover", |store| {
+            moves::run(&store.log, &store.received, store.page_delay)
+        });
         self.spawn("expiry", |store| {
             keys::sweep(&store.log, || store.uploads.drop_idle())
         });

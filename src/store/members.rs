@@ -265,7 +265,8 @@ impl Members {
                 )
                 .join(", ");
                 warn!(
-                    "all replicas of some keys may be unreachable; they are refused until one of {names} returns"
+                    "all replicas of some keys may be unreachable, so this node refuses requests for those keys until \
+                     one of {names} returns"
                 );
             }
         }

@@ -34,14 +34,15 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The keys that the present copy has received.
 pub(crate) type Progress = AtomicUsize;
 
-/// Does the log's chores until it stops.
-pub(crate) fn run(log: &Log, received: &Progress) {
+/// Does the log's chores until it stops. Tests slow a copy down with a `page_delay`.
+pub(crate) fn run(log: &Log, received: &Progress, page_delay: Option<Duration>) {
     let mut tidied = None;
     while let Some((epoch, chore)) = log.next_chore(tidied) {
         let mover = Mover {
             log,
             epoch: &epoch,
             received,
+            page_delay,
         };
         let done = match chore {
             Chore::Move(ranges) => mover.copy_while_running(&ranges),
@@ -50,7 +51,7 @@ pub(crate) fn run(log: &Log, received: &Progress) {
         };
         match (done, received.swap(0, Relaxed)) {
             (Ok(()), 0) => (),
-            (Ok(()), keys) => info!("received {} from other nodes", counted(keys, "key")),
+            (Ok(()), keys) => info!("rebalance: received {}", counted(keys, "key")),
             (Err(e), _) => {
                 debug!("cannot move keys yet: {e}");
                 if !epoch.is_over() {
@@ -65,6 +66,7 @@ struct Mover<'a> {
     log: &'a Log,
     epoch: &'a Epoch,
     received: &'a Progress,
+    page_delay: Option<Duration>,
 }
 
 impl Mover<'_> {
@@ -168,6 +170,9 @@ impl Mover<'_> {
     fn copy_rows(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
         let (mut cursor, mut last) = (None, 0);
         loop {
+            if let Some(delay) = self.page_delay {
+                self.log.stopped.wait_for(delay);
+            }
             // The copy is done only when a snapshot has it.
             if let Some(reason) = self
                 .log

@@ -218,10 +218,6 @@ impl NodeProcess {
         if let Some(option) = any_port {
             arguments[option + 1] = network::free_high_port().to_string();
         }
-        let is_on_log = name == "storeserver" && std::env::var_os("TEST_ON_LOG").is_some();
-        if is_on_log && !arguments.iter().any(|it| it == stores::ONE_LOG) {
-            arguments.push(stores::ONE_LOG.into());
-        }
         // It must get SIGHUP, also if the tests were started by `nohup`.
         let mut command = Command::new("env");
         command

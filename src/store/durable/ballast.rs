@@ -14,7 +14,7 @@ const SIZE: u64 = 8 << 20;
 
 /// Space that is held in reserve on the database's file system.
 #[derive(Default)]
-pub(super) enum Ballast {
+pub(crate) enum Ballast {
     #[default]
     Released,
     Held {
@@ -28,9 +28,9 @@ pub(super) enum Ballast {
 
 impl Ballast {
     /// Allocates the ballast if there is plenty of space, and releases it if the disk is almost full. Returns
-    /// the number of free bytes, counting the ballast as free.
-    pub fn adjust(&mut self, database: &Path) -> u64 {
-        let free = free_bytes(database);
+    /// the number of free bytes, counting the ballast as free. `name` is the path that the ballast has for a moment.
+    pub fn adjust(&mut self, directory: &Path, name: &Path) -> u64 {
+        let free = free_bytes(directory);
         match self {
             Ballast::Held { .. } => {
                 if free < SIZE {
@@ -39,7 +39,7 @@ impl Ballast {
                 return free.saturating_add(SIZE);
             }
             Ballast::Released if free > 4 * SIZE => {
-                let file = unnamed_file(&database.with_extension("ballast"));
+                let file = unnamed_file(name);
                 *self = match file.and_then(|file| allocate(&file, 0, SIZE).map(|()| file)) {
                     Ok(_file) => Ballast::Held { _file },
                     Err(e) if is_out_of_space(&e) => Ballast::Denied,

@@ -291,7 +291,9 @@ impl Fjall {
             return Ok(room);
         }
         let mut measure = |done| Room {
-            free: state.ballast.adjust(&self.path),
+            free: state
+                .ballast
+                .adjust(&self.path, &self.path.with_extension("ballast")),
             reserve: MARGIN + database.work().saturating_sub(done),
         };
         let mut room = measure(0);

@@ -23,7 +23,7 @@
 //! a cluster make together are in [rebalance](super::rebalance).
 
 pub(crate) mod archive;
-mod ballast;
+pub(super) mod ballast;
 pub mod committer;
 mod damage;
 mod database;
@@ -32,7 +32,7 @@ pub mod engine;
 mod journal;
 pub(crate) mod node_file;
 pub(crate) mod provenance;
-mod quota;
+pub(super) mod quota;
 mod reclaimer;
 pub mod room;
 pub mod row;

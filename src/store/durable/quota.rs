@@ -24,7 +24,7 @@ const PRECISION: u64 = 256 << 10;
 
 /// The space that is left under an unreported limit.
 #[derive(Default)]
-pub(super) struct Quota {
+pub(crate) struct Quota {
     free: u64,
     paused_until: Option<Instant>,
 }

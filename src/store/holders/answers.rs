@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use serde_bytes::ByteBuf;
@@ -31,6 +32,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(crate) struct Answers {
     pub(super) local: Arc<Local>,
+    /// The number of keys that have been sent to new replicas.
+    pub sent_keys: AtomicU64,
     /// The large values that answers have named, and when each was last asked for. The lock is held only to find one.
     loans: Mutex<BTreeMap<ContentId, (Arc<Content>, Instant)>>,
     /// When a new replica last asked for rows.
@@ -46,6 +49,7 @@ impl Answers {
         let (loans, last_copy) = Default::default();
         Answers {
             local,
+            sent_keys: AtomicU64::new(0),
             loans,
             last_copy,
         }
@@ -171,6 +175,7 @@ impl Answers {
             |key| ranges.contains(key.point),
         );
         let rows = page.entries.into_iter();
+        self.sent_keys.fetch_add(rows.len() as u64, Relaxed);
         Answer::Rows {
             rows: rows
                 .map(|(key, entry)| (key.into(), self.ship(entry)))
@@ -253,7 +258,10 @@ impl Answers {
 
     fn borrow(&self, id: ContentId) -> Result<Arc<Content>, StoreError> {
         let mut loans = self.loans.lock();
-        let (content, used) = loans.get_mut(&id).ok_or_else(not_held)?;
+        let gone = || {
+            RefusalKind::Unavailable.because("this node no longer has that version of the value")
+        };
+        let (content, used) = loans.get_mut(&id).ok_or_else(gone)?;
         *used = Instant::now();
         Ok(content.clone())
     }

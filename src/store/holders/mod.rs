@@ -48,7 +48,7 @@ pub(crate) fn misfit() -> StoreError {
 /// Returns the error for a request that needs a closed range.
 pub(crate) fn closed() -> StoreError {
     RefusalKind::Unavailable.because(
-        "all replicas of some keys are out of reach; start them, or give them up with storestatus --declare-gone",
+        "all replicas of some keys may be unreachable; start them, or give them up with storestatus --declare-gone",
     )
 }
 

@@ -20,6 +20,7 @@ mod scan;
 mod watches;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use serde::de::DeserializeOwned;
 use serde_bytes::Bytes;
@@ -51,16 +52,21 @@ pub(crate) use self::watches::Watches;
 pub(crate) struct Keys(pub Arc<Log>);
 
 impl Keys {
-    /// Reads keys at one instant. If the values do not all fit into one message, it reads only the first keys.
-    pub fn fetch(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
-        let entries = self.read(keys)?.into_iter();
+    /// Reads keys at one instant. If the values have more than `max_bytes`, it reads only the first keys.
+    pub fn fetch(
+        &self,
+        keys: &[impl AsRef<[u8]>],
+        max_bytes: usize,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
+        keys.iter().try_for_each(|key| check_key(key.as_ref()))?;
+        let entries = self.read(keys, max_bytes)?.into_iter();
         Ok(entries
             .map(|entry| entry.map(|it| self.0.local.dated(it)))
             .collect())
     }
 
     pub fn fetch_one(&self, key: &[u8]) -> Result<Option<Entry>, StoreError> {
-        Ok(self.fetch(&[key])?.swap_remove(0))
+        Ok(self.fetch(&[key], MAX_VALUE)?.swap_remove(0))
     }
 
     /// Works like [`fetch_one`](Keys::fetch_one), but returns a value that fits into no message as its link.
@@ -97,22 +103,29 @@ impl Keys {
         }
     }
 
-    fn read(&self, keys: &[impl AsRef<[u8]>]) -> Result<Vec<Option<Entry>>, StoreError> {
+    fn read(
+        &self,
+        keys: &[impl AsRef<[u8]>],
+        max_bytes: usize,
+    ) -> Result<Vec<Option<Entry>>, StoreError> {
         let local = &self.0.local;
         local.check_serving()?;
-        keys.iter().try_for_each(|key| check_key(key.as_ref()))?;
         let (mut read, deadline) = (local.read(), call_deadline());
         loop {
-            match run::fetch(keys, |key| read.get(Key::new(key))) {
-                Ok(entries) => return entries,
+            match run::fetch(keys, max_bytes, |key| read.get(Key::new(key))) {
+                Ok(entries) => {
+                    local.local_reads.fetch_add(1, Relaxed);
+                    return entries;
+                }
                 Err(Obstacle::Tail(index)) => local.wait_until_applied(index, deadline)?,
                 Err(Obstacle::NeedsLeader) => break,
             }
             read = local.read_again(read.arrived);
         }
+        local.forwarded_reads.fetch_add(1, Relaxed);
         let keys = keys.iter().map(|key| Bytes::new(key.as_ref()));
-        let fetched =
-            self.call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect()));
+        let fetched = self
+            .call::<Result<Vec<Fetched>, StoreError>>(&Request::Fetch(keys.collect(), max_bytes));
         // A read has no effect that could be unknown.
         let fetched = fetched.map_err(|e| RefusalKind::Unavailable.because(e.to_string()))??;
         Ok(fetched.into_iter().map(Fetched::into_entry).collect())
@@ -166,6 +179,18 @@ impl Keys {
             return Err(RefusalKind::Invalid.because("a transaction may write each key only once"));
         }
         self.call(&Request::Transaction(comparisons, writes, attempt))?
+    }
+
+    /// Returns the error for a write that this node does not pass on. It says so if an earlier attempt has run.
+    pub fn refusal(&self, write: &Write<'_>, error: StoreError) -> StoreError {
+        let has_run = |attempt: &Attempt| {
+            let receipts = self.read(&[attempt.receipt_key()], MAX_VALUE).ok();
+            attempt.has_receipt_in(receipts.and_then(|mut it| it.pop()??.value))
+        };
+        match write.attempt.filter(|it| it.is_retry || has_run(it)) {
+            Some(_) => error.after_earlier_attempt(),
+            None => error,
+        }
     }
 
     /// Returns the latest cluster time at which an attempt that arrives now may run.

@@ -46,6 +46,17 @@ impl Attempt {
         let (origin, group) = self.group();
         receipt_key(origin, group)
     }
+
+    /// Returns true if this value of its [key](Attempt::receipt_key) has its receipt.
+    pub(super) fn has_receipt_in(&self, value: Option<Value>) -> bool {
+        decoded(value)
+            .iter()
+            .any(|(place, _)| *place == self.place())
+    }
+
+    fn place(&self) -> u8 {
+        self.number.rem_euclid(PER_KEY) as u8
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -71,7 +82,7 @@ impl Receipts {
         Receipts {
             group: attempt.group(),
             key,
-            receipts: value.and_then(|it| decode(&it).ok()).unwrap_or_default(),
+            receipts: decoded(value),
             is_changed: false,
         }
     }
@@ -82,7 +93,7 @@ impl Receipts {
         draft: &Draft<'_>,
         attempt: &Attempt,
     ) -> Result<Option<Receipt>, StoreError> {
-        let place = attempt.number.rem_euclid(PER_KEY) as u8;
+        let place = attempt.place();
         // Mutation: `*known == place` → `*known == place && false` fails `retried_on_the_log`.
         if let Some((_, receipt)) = self.receipts.iter().find(|(known, _)| *known == place) {
             return Ok(Some(receipt.clone()));
@@ -98,8 +109,7 @@ impl Receipts {
     }
 
     pub fn add(&mut self, attempt: &Attempt, receipt: Receipt) {
-        self.receipts
-            .push((attempt.number.rem_euclid(PER_KEY) as u8, receipt));
+        self.receipts.push((attempt.place(), receipt));
         self.is_changed = true;
     }
 
@@ -111,4 +121,8 @@ impl Receipts {
             draft.put(Key::new(&key), Entry { version, value });
         }
     }
+}
+
+fn decoded(value: Option<Value>) -> Vec<(u8, Receipt)> {
+    value.and_then(|it| decode(&it).ok()).unwrap_or_default()
 }

@@ -7,7 +7,6 @@ use serde_bytes::{ByteBuf, Bytes};
 
 use super::receipts::Attempt;
 use crate::base::encoding::encode;
-use crate::base::refusal::{MAY_HAVE_TAKEN_EFFECT, RefusalKind, StoreError};
 use crate::protocol::features::Feature;
 use crate::protocol::placement::KeyBytes;
 use crate::protocol::versions::{Entry, Value};
@@ -20,7 +19,7 @@ pub(super) enum Request<'a> {
     /// The reply is an error, or the position of a comparison that does not hold, if there is one.
     Transaction(Vec<Comparison<'a>>, Vec<Write<'a>>, Option<Attempt>),
     /// The reply is an error, or a [`Fetched`] for each of the first keys.
-    Fetch(Vec<&'a Bytes>),
+    Fetch(Vec<&'a Bytes>, usize),
     /// Deletes the values of these keys if they have expired. The reply is empty.
     Expire(Vec<ByteBuf>),
     /// Deletes the keys that still have these versions. The reply is their number.
@@ -62,7 +61,7 @@ impl Request<'_> {
                 keys.extend(comparisons.iter().map(|it| it.key.into()));
                 attempts.extend(attempt);
             }
-            Request::Fetch(named) => keys.extend(named.iter().map(|key| key[..].into())),
+            Request::Fetch(named, _) => keys.extend(named.iter().map(|key| key[..].into())),
             Request::Handover(key, ..) => keys.push(key[..].into()),
             Request::Expire(named) | Request::Compare(named) => {
                 keys.extend(named.iter().map(|key| key[..].into()))
@@ -88,17 +87,6 @@ pub(crate) struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
-    /// Turns the refusal of a retry into an unknown outcome. Without a receipt, this node cannot tell whether an
-    /// earlier attempt has run.
-    pub fn refusal(&self, error: StoreError) -> StoreError {
-        match self.attempt {
-            Some(attempt) if attempt.is_retry => RefusalKind::OutcomeUnknown.because(format!(
-                "{error}; an earlier attempt {MAY_HAVE_TAKEN_EFFECT}"
-            )),
-            _ => error,
-        }
-    }
-
     pub fn plain(key: &'a [u8], change: Change<'a>) -> Write<'a> {
         Write {
             key,

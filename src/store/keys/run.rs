@@ -43,8 +43,8 @@ fn run(draft: &mut Draft<'_>, requests: &[Received]) {
             Request::Transaction(comparisons, writes, attempt) => {
                 encode(&transact_once(draft, (&comparisons, &writes), attempt))
             }
-            Request::Fetch(keys) => {
-                let entries = fetch(&keys, |key| get(draft, Key::new(key))).flatten();
+            Request::Fetch(keys, max_bytes) => {
+                let entries = fetch(&keys, max_bytes, |key| get(draft, Key::new(key))).flatten();
                 encode(&entries.map(|it| Vec::from_iter(it.into_iter().map(Fetched::of))))
             }
             Request::Expire(keys) => {
@@ -69,16 +69,17 @@ fn run(draft: &mut Draft<'_>, requests: &[Received]) {
     }
 }
 
-/// Reads the flat values of as many of the first keys as fit into one message. Fails at once if `get` does.
+/// Reads the flat values of as many of the first keys as have `max_bytes`. Fails at once if `get` does.
 pub(super) fn fetch<E>(
     keys: &[impl AsRef<[u8]>],
+    max_bytes: usize,
     mut get: impl FnMut(&[u8]) -> Result<Option<Entry>, E>,
 ) -> Result<Result<Vec<Option<Entry>>, StoreError>, E> {
     let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
     for key in keys {
         let entry = get(key.as_ref())?;
         bytes += entry.as_ref().map_or(0, Entry::size);
-        if bytes > MAX_VALUE && !entries.is_empty() {
+        if bytes > max_bytes && !entries.is_empty() {
             break;
         }
         entries.push(entry);
@@ -186,6 +187,7 @@ fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth
     Growth {
         point: key.point,
         bytes: after.map_or(0, size) - before.map_or(0, size),
+        written: after.map_or(0, |value| value.len()),
         is_addition: after.is_some(),
     }
 }
@@ -219,7 +221,10 @@ fn write_each(draft: &mut Draft<'_>, writes: &[Write<'_>], allowance: Allowance)
             Ok(Some(Receipt::Write(written))) => written,
             Ok(Some(Receipt::Transaction(_))) => Err(reused_id()),
             // A closed range may open before the next attempt, so its refusal gets no receipt.
-            Ok(None) if let Err(error) = draft.check_open(key) => Err(each.refusal(error)),
+            Ok(None) if let Err(error) = draft.check_open(key) => Err(match each.attempt {
+                Some(attempt) if attempt.is_retry => error.after_earlier_attempt(),
+                _ => error,
+            }),
             Ok(None) => {
                 let written = write(draft, key, each, allowance);
                 receipts.add(attempt, Receipt::Write(written.clone()));

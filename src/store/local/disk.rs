@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `recovery` | Reads a directory. |
 //! | `snapshot` | Writes and reads a snapshot. |
+//! | `space` | Measures the free space. |
 //! | `blocks` | Writes and reads a file of blocks with checksums. |
 //! | `record`, `node_record` | Define what the files hold. |
 
@@ -27,6 +28,7 @@ mod node_record;
 mod record;
 mod recovery;
 mod snapshot;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -40,11 +42,12 @@ use std::{io, mem};
 
 use self::blocks::BlockWriter;
 use self::snapshot::Header;
+use self::space::Space;
 use super::Local;
 use crate::base::error::Error;
 use crate::store::durable::engine::SyncMode;
 use crate::store::table::Table;
-use crate::sys::{Condvar, Instant, Mutex, free_bytes, mpsc, sync_data, sync_directory, thread};
+use crate::sys::{Condvar, Instant, Mutex, mpsc, sync_data, sync_directory, thread};
 
 pub(crate) use self::node_record::NodeRecord;
 pub(crate) use self::record::{Checkpoint, Record, Standing, Start};
@@ -54,8 +57,8 @@ const LOCK: &str = "lock";
 const REMEDY: &str = "move the directory aside and start with an empty one, which copies the keys from the other \
     replicas. If there are none, restore a backup";
 
-/// A snapshot is due when the files have this many bytes, and three times as many as the table.
-const MIN_FILES: u64 = 64 << 20;
+/// A snapshot is due when it would free this many bytes, and twice as many as the table has.
+const MIN_GAIN: u64 = 64 << 20;
 
 /// The longest time for which `--sync interval` leaves a frame unsynced.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,8 +85,17 @@ enum Job {
     Probe,
 }
 
+/// What has been written to the journals since the node started.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Totals {
+    pub bytes: u64,
+    pub syncs: u64,
+    pub sync_time: Duration,
+}
+
 pub(crate) struct Disk {
     pub path: PathBuf,
+    pub totals: Mutex<Totals>,
     sync: SyncMode,
     /// The number of the last journal that is sure to exist.
     pub last_journal: AtomicU64,
@@ -94,9 +106,8 @@ pub(crate) struct Disk {
     /// When the present sync began, and how many microseconds the last one took.
     busy_since: Mutex<Option<Instant>>,
     sync_micros: AtomicU64,
-    /// The size of the snapshot, and the free space of the file system when it was last [measured](Disk::measure).
     snapshot_bytes: AtomicU64,
-    free_bytes: AtomicU64,
+    space: Space,
     has_changed: Condvar,
     _lock: File,
 }
@@ -119,7 +130,7 @@ impl Disk {
             let journals = recovery::list_journals(path)?;
             let lock = File::create(path.join(LOCK))?;
             if lock.try_lock().is_err() {
-                return Err(io::Error::other("another process is using it"));
+                return Err(io::Error::other("it is in use by another process"));
             }
             let (recovered, bytes) = recovery::recover(path, table, &journals, known)
                 .map_err(|e| io::Error::other(format!("{e}; {REMEDY}")))?;
@@ -128,6 +139,7 @@ impl Disk {
             sync_directory(&path.join(".."))?;
             let disk = Disk {
                 path: path.into(),
+                totals: Mutex::default(),
                 sync,
                 last_journal: last.into(),
                 found_bytes: bytes,
@@ -135,7 +147,7 @@ impl Disk {
                 busy_since: Mutex::default(),
                 sync_micros: AtomicU64::new(0),
                 snapshot_bytes: snapshot::size(path).into(),
-                free_bytes: free_bytes(path).into(),
+                space: Space::new(path),
                 has_changed: Condvar::new(),
                 _lock: lock,
             };
@@ -172,16 +184,13 @@ impl Disk {
     }
 
     /// Looks at the file system again.
-    pub fn measure(&self) {
-        self.free_bytes.store(free_bytes(&self.path), Relaxed);
+    pub fn measure(&self, local: &Local) {
+        self.space.measure(self.space(local).1);
     }
 
     /// Returns the free bytes, and the number below which the disk counts as full.
     pub fn space(&self, local: &Local) -> (u64, u64) {
-        (
-            self.free_bytes.load(Relaxed),
-            local.table.bytes() as u64 + SPARE_BYTES,
-        )
+        (self.space.free(), local.table.bytes() as u64 + SPARE_BYTES)
     }
 
     /// Returns the reason with which writes of values are refused, if the disk is full.
@@ -189,7 +198,8 @@ impl Disk {
         let ((free, reserve), node) = (self.space(local), local.node.location());
         let lacking = reserve.checked_sub(free)?.div_ceil(1 << 20);
         Some(format!(
-            "the disk of {node} is full; it needs {lacking} MiB more. Delete keys or other files"
+            "at {node}, the disk of {} is full: writes are refused until another {lacking} MiB are free",
+            self.path.display()
         ))
     }
 
@@ -263,17 +273,20 @@ impl Disk {
                             .expect("the thread outlives its sender");
                     }
                     Job::Probe if synced_at.elapsed() < SYNC_INTERVAL => (),
-                    Job::Probe => bytes += journal.append(&Vec::<Record>::new())?,
+                    Job::Probe => {
+                        bytes += self.space.write(|| journal.append(&Vec::<Record>::new()))?
+                    }
                 }
             }
             let has_start = records.iter().any(|it| matches!(it, Record::Start(_)));
+            let is_idle = matches!(records.last(), Some(Record::Commit(_) | Record::Start(_)));
             let must_sync =
                 self.sync == SyncMode::Always || has_start || synced_at.elapsed() >= SYNC_INTERVAL;
             if must_sync && !(records.is_empty() && journal.is_synced()) {
                 synced_at = Instant::now();
             }
             bytes += self.store(&mut journal, &mut records, events, must_sync)?;
-            if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes) {
+            if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes, is_idle) {
                 events.on_checkpoint_due();
             }
         }
@@ -296,12 +309,14 @@ impl Disk {
         let bytes = if records.is_empty() {
             0
         } else {
-            journal.append(records)?
+            self.space.write(|| journal.append(records))?
         };
+        self.totals.lock().bytes += bytes;
         if must_sync && !journal.is_synced() {
             journal.sync()?;
-            self.sync_micros
-                .store(began.elapsed().as_micros() as u64, Relaxed);
+            let (time, mut totals) = (began.elapsed(), self.totals.lock());
+            (totals.syncs, totals.sync_time) = (totals.syncs + 1, totals.sync_time + time);
+            self.sync_micros.store(time.as_micros() as u64, Relaxed);
         }
         *self.busy_since.lock() = None;
         if !records.is_empty() {
@@ -310,16 +325,19 @@ impl Disk {
         Ok(bytes)
     }
 
-    fn is_snapshot_due(&self, local: &Local, journal_bytes: u64) -> bool {
+    /// A snapshot is worth a smaller gain if the disk is nearly full, or if the log is idle. But it must fit.
+    fn is_snapshot_due(&self, local: &Local, journal_bytes: u64, is_idle: bool) -> bool {
         let (files, table) = (
             journal_bytes + self.snapshot_bytes.load(Relaxed),
             local.table.bytes() as u64,
         );
-        // On a disk that is nearly full, a snapshot is worth a smaller gain, as long as it fits.
         let (free, reserve) = self.space(local);
-        let is_pressed =
-            (table..2 * reserve).contains(&free) && files > table + table / 4 + MIN_FILES / 16;
-        is_pressed || files > MIN_FILES.max(3 * table)
+        let gain = match (free < 2 * reserve, is_idle) {
+            (true, _) => table / 4 + MIN_GAIN / 16,
+            (false, true) => (2 * table).max(MIN_GAIN / 16),
+            (false, false) => (2 * table).max(MIN_GAIN),
+        };
+        files > table + gain && free > table
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {

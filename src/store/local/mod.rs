@@ -74,6 +74,9 @@ pub(crate) struct Local {
     pub expired: AtomicU64,
     /// The number of values that have been evicted at this node's request.
     pub evicted: AtomicU64,
+    /// The numbers of reads that this node has answered by itself, and has left to the leader.
+    pub local_reads: AtomicU64,
+    pub forwarded_reads: AtomicU64,
     pub memory: MemoryBudget,
     pub hints: Hints,
     pub snapshots: Snapshots,
@@ -119,6 +122,8 @@ impl Local {
             memory: MemoryBudget::new(limits.clone()),
             limits,
             evicted: AtomicU64::new(0),
+            local_reads: AtomicU64::new(0),
+            forwarded_reads: AtomicU64::new(0),
             hints: Hints::default(),
             snapshots: Snapshots::default(),
             expired: AtomicU64::new(0),

@@ -7,6 +7,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::limits::MAX_COLLECTION;
 use crate::protocol::placement::Key;
 use crate::protocol::versions::Entry;
+use crate::store::container::Container;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Room {
@@ -14,6 +15,7 @@ pub(crate) struct Room {
     pub used: usize,
     pub applied: Index,
     pub limit: Option<usize>,
+    pub container: Option<Container>,
     /// True if eviction or expiry will soon free memory. Writes then wait at the limit, and are not refused.
     pub can_make_room: bool,
     /// The reason with which writes of values are refused, if the disk is full.
@@ -57,6 +59,7 @@ impl Local {
             used: memory.counted(self.table.usage()),
             applied,
             limit: memory.limit().map(|_| memory.present_limit()),
+            container: memory.container(),
             can_make_room: memory.can_evict() || expires_soon,
             full_disk: disk.and_then(|it| it.full(self)),
             disk_margin: margin

@@ -11,6 +11,7 @@ use crate::protocol::limits::StoreLimits;
 use crate::protocol::ranges::Ranges;
 use crate::store::consensus::layout::{Index, Seat};
 use crate::store::local::Room;
+use crate::store::work_memory::WRITE_COPIES;
 
 /// With less free memory than this, a single command on one key may not fit.
 const TIGHT: i64 = 32 << 20;
@@ -27,6 +28,8 @@ pub(crate) struct Growth {
     pub point: u32,
     /// The bytes by which its row grows or shrinks.
     pub bytes: i64,
+    /// The bytes that its effect carries.
+    pub written: usize,
     /// True unless it only removes something. A full disk takes nothing else.
     pub is_addition: bool,
 }
@@ -134,6 +137,10 @@ impl Rooms {
                     "the disk of a replica has no room for {growth} bytes"
                 )));
             }
+            if let Some(container) = room.container {
+                let longest = changes_at(seat).map(|it| it.written).max();
+                container.check_copies(longest.unwrap_or(0), WRITE_COPIES, used)?;
+            }
             // A huge value is not worth most of a cache.
             let Some(limit) = room
                 .limit
@@ -150,9 +157,10 @@ impl Rooms {
                 memory: limit + reserve,
                 ..StoreLimits::default()
             };
-            limits
-                .check_memory(growth, used)
-                .inspect_err(|_| self.refused.set(Some((seat, growth))))?;
+            if let Err(error) = limits.check_memory(growth, used) {
+                self.refused.set(Some((seat, growth)));
+                return Err(room.container.map_or(error, |it| it.refusal(used)));
+            }
         }
         self.take(growth_at);
         Ok(())

@@ -236,11 +236,7 @@ impl MemoryBudget {
         if let Some(container) = self.container.get()
             && self.limits.memory >= container.default_limit()
         {
-            refusal = RefusalKind::OutOfSpace.because(format!(
-                "the memory for keys and values is full ({used} bytes are used in a container of {} MiB); delete \
-                 keys, add nodes, or raise the container's limit and any --max-memory",
-                container.bytes >> 20
-            ));
+            refusal = container.refusal(used);
         }
         match self.beyond_allowance(usage.tombstones) {
             0 => Err(refusal),

@@ -15,6 +15,7 @@ use crate::protocol::limits::MAX_VALUE;
 use crate::protocol::placement::Key;
 use crate::protocol::request::{Executed, WriteReply};
 use crate::protocol::rights::TO_READ_ALL;
+use crate::protocol::scan::pages::PAGE;
 use crate::protocol::updates::Update;
 use crate::protocol::versions::Entry;
 use crate::protocol::wire::{from_update, invalid, refused, to_read_result};
@@ -124,6 +125,20 @@ impl LogStore {
             .read_within(|| self.keys.fetch_one(key), tariffs::of_entry)
     }
 
+    /// Reads as many of the first keys as have `max_bytes` in their values, and at least one.
+    fn fetch_first(
+        &self,
+        keys: &[Vec<u8>],
+        max_bytes: usize,
+    ) -> Result<Vec<wire::ReadResult>, StoreError> {
+        keys.iter().try_for_each(|key| check_read(key))?;
+        let size = |entries: &Vec<Option<Entry>>| entries.iter().map(tariffs::of_entry).sum();
+        let entries = self
+            .memory_for_replies()
+            .read_within(|| self.keys.fetch(keys, max_bytes), size)?;
+        Ok(entries.into_iter().map(to_read_result).collect())
+    }
+
     fn memory_for_replies(&self) -> Tariff<'_> {
         tariffs::ordinary(&self.work_memory.requests)
     }
@@ -160,7 +175,7 @@ impl LogStore {
         let mut refusals = Vec::with_capacity(writes.len());
         let check = |write: &Write<'_>| {
             let checked = check_write(write.key).and_then(|()| self.keys.check_one(write));
-            checked.map_err(|error| write.refusal(error))
+            checked.map_err(|error| self.keys.refusal(write, error))
         };
         writes.retain(|write| refusals.push_mut(check(write).err()).is_none());
         let mut results = self.write_each(writes)?.into_iter();
@@ -305,18 +320,12 @@ impl StoreSyncHandler for LogStore {
     }
 
     fn handle_fetch_many(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
-        keys.iter().try_for_each(|key| check_read(key))?;
-        let size = |entries: &Vec<Option<Entry>>| entries.iter().map(tariffs::of_entry).sum();
-        let entries = self
-            .memory_for_replies()
-            .read_within(|| self.keys.fetch(&keys), size)?;
-        Ok(entries.into_iter().map(to_read_result).collect())
+        Ok(self.fetch_first(&keys, PAGE)?)
     }
 
     fn handle_fetch_atomically(&self, keys: Vec<Vec<u8>>) -> thrift::Result<Vec<wire::ReadResult>> {
-        let count = keys.len();
-        let results = self.handle_fetch_many(keys)?;
-        if results.len() < count {
+        let results = self.fetch_first(&keys, MAX_VALUE)?;
+        if results.len() < keys.len() {
             let reason = "the values do not fit into one message; read fewer keys at a time";
             return Err(RefusalKind::OverLimit.because(reason).into());
         }

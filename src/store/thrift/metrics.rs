@@ -61,9 +61,19 @@ impl Source for VisibleStore {
         );
         metrics.add("store_settled", u8::from(store.members.is_settled()));
         metrics.add("store_received_keys", store.received.load(Relaxed));
+        let sent_keys = &store.log.holders.answers.sent_keys;
+        metrics.add("store_sent_keys", sent_keys.load(Relaxed));
+        metrics.add("store_local_reads", local.local_reads.load(Relaxed));
+        metrics.add("store_forwarded_reads", local.forwarded_reads.load(Relaxed));
         metrics.add("store_watch_calls", store.watches.admission.waiting_calls());
         if let Some(disk) = &store.log.disk {
-            let (free, reserve) = disk.space(local);
+            let ((free, reserve), totals) = (disk.space(local), *disk.totals.lock());
+            metrics.add("store_disk_syncs", totals.syncs);
+            metrics.add_nanos(
+                "store_disk_sync_seconds",
+                totals.sync_time.as_nanos() as u64,
+            );
+            metrics.add("store_disk_written_bytes", totals.bytes);
             metrics.add("store_disk_free_bytes", free);
             metrics.add("store_disk_reserve_bytes", reserve);
         }

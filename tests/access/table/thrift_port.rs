@@ -39,6 +39,16 @@ const THRIFT: Table = &[
     (NODES, "read_chunk, update_many with a link"),
 ];
 
+/// The requests that only the default engine takes, or whose results the table knows only for it.
+const NOT_ON_LOG: &str = "replicate, mark_committed, recall_writes, fetch_as_owner, wait_as_owner, wait_for_commits, \
+    rebalance_status, pull, pull_writes, count_keys, scan_from, take_turn, end_turn, deliver, finish_writes, \
+    clear_tombstones, vet, evict, idle_times, wait_until_finished, take_turns, end_turns, update_many with a step, \
+    read_chunk, update_many with a link, open_link, ask, claim_address";
+
+fn is_on_log() -> bool {
+    std::env::var_os("THRIFTY_ONE_LOG").is_some()
+}
+
 /// Makes every request, except for those that `may` allows to stop the node.
 fn check(site: &Site, calls: &mut Calls<'_>, caller: &str, may: impl Fn(&str) -> bool) {
     let (dialer, node) = (site.dialer(caller), calls.node);
@@ -46,6 +56,9 @@ fn check(site: &Site, calls: &mut Calls<'_>, caller: &str, may: impl Fn(&str) ->
     for (request, who) in
         rows(THRIFT).filter(|(request, who)| !["die", "retire"].contains(request) || !may(who))
     {
+        if is_on_log() && NOT_ON_LOG.split(", ").any(|it| it == request) {
+            continue;
+        }
         let method = METHODS
             .iter()
             .find(|method| method.name == name_of(request));

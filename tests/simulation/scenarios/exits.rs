@@ -4,6 +4,7 @@ use crate::cluster::{Cluster, client, location, stats};
 use crate::kernel::{Health, Host, Link, any, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_PULLS, Scene};
+use crate::seeds::ALL_ON_LOG;
 use crate::story::{has_logged, hosts_that_logged};
 
 pub fn assert_ends(cluster: &Cluster, host: Host, status: i32, words: &str) {
@@ -68,10 +69,12 @@ fn the_last_node_says_how_many_keys_end_with_it() {
 fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
     simulate(1, || {
         let (mut scene, [leaves, dies]) = stalled_handoff();
-        assert!(eventually(ms(3_000), || has_logged(
-            leaves,
+        let words = if *ALL_ON_LOG {
+            "copying this node's 2 keys"
+        } else {
             "handoff: 0 of 2"
-        )));
+        };
+        assert!(eventually(ms(3_000), || has_logged(leaves, words)));
         scene.kill_with_proof(&[dies]);
         sleep(ms(1_500));
         scene.start(3);
@@ -367,7 +370,12 @@ fn a_handoff_is_not_called_complete_when_the_others_have_gone_on_without_it() {
         scene.declare_gone(leaves);
         scene.settle_among(&[next, last]);
         scene.resume(leaves);
-        assert_ends(&scene, leaves, 4, "the handoff of 2 keys is not complete");
+        let words = if *ALL_ON_LOG {
+            "may have the only copies of some keys"
+        } else {
+            "the handoff of 2 keys is not complete"
+        };
+        assert_ends(&scene, leaves, 4, words);
     });
 }
 

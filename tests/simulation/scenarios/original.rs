@@ -373,6 +373,7 @@ fn a_key_that_only_the_original_holds_is_deleted_also_after_a_read_or_while_it_h
 fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
     simulate(1, || {
         let (scene, [_, ours]) = Scene::before_join("");
+        scene.spoil(&[ours], &[2], DelaysCalls("put", ms(60_000)));
         kernel::stop(join_original(&scene).process);
         scene.interrupt(ours);
         assert_eq!(scene.wait_for_end(ours), 4);

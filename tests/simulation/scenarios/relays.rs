@@ -10,6 +10,7 @@ use crate::kernel::Link::{self, Delays, DelaysCalls, Drops};
 use crate::kernel::{Host, ProcessorFault, eventually, ms, now, sleep, up_to, wait_for_call};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, next_call};
+use crate::seeds::ALL_ON_LOG;
 use crate::story::hosts_that_logged;
 
 const NO_REPORTS: Link = DelaysCalls("report", ms(12_000));
@@ -18,9 +19,9 @@ const RELAY: Host = 1;
 /// The members have begun to rest this long after the cluster has settled.
 const CALM: Duration = ms(3_000);
 
-/// Counts the reports that are sent in the next second.
+/// Counts the reports that are sent in the next second of the consensus, whose clock runs twice as fast on the log.
 fn reports_per_second() -> usize {
-    let (end, mut count) = (now() + ms(1_000), 0);
+    let (end, mut count) = (now() + ms(if *ALL_ON_LOG { 500 } else { 1_000 }), 0);
     while wait_for_call("report", end.saturating_sub(now())).is_some() {
         count += 1;
     }

@@ -17,6 +17,7 @@ use crate::kernel::{
 };
 use crate::run::{simulate, simulate_seeds, simulate_timed};
 use crate::scene::{CLIENT, NO_PULLS, Scene, next_call, owners};
+use crate::seeds::ALL_ON_LOG;
 use crate::watcher::{WATCHER, Watched, Watcher};
 
 /// How long a change may take when nothing delays it.
@@ -278,16 +279,14 @@ fn watchers_beyond_the_limits_are_refused_and_other_calls_are_served() {
             scene.key.as_bytes(),
             RingClient::connect(&location(primary)).unwrap(),
         );
-        assert_eq!(
-            begin_polls(&scene, other, 5).load(Relaxed),
-            2,
-            "three are forwarded"
-        );
-        assert_eq!(
-            begin_polls(&scene, primary, 28).load(Relaxed),
-            1,
-            "thirty wait"
-        );
+        // On the log, every holder of a key serves its watchers.
+        let forwarded = if *ALL_ON_LOG { 0 } else { 3 };
+        if forwarded > 0 {
+            let refused = begin_polls(&scene, other, forwarded + 2);
+            assert_eq!(refused.load(Relaxed), 2, "three are forwarded");
+        }
+        let refused = begin_polls(&scene, primary, 31 - forwarded);
+        assert_eq!(refused.load(Relaxed), 1, "thirty wait");
         let refused = ring.watch(key).next().unwrap().unwrap_err();
         assert_eq!(refused.refusal_kind(), Some(RefusalKind::OverLimit));
         assert!(scene.put(primary));

@@ -83,7 +83,7 @@ impl BlockWriter {
         Ok(journal)
     }
 
-    /// Writes a block, and returns its size.
+    /// Writes a block, and returns its size. If that fails, the call may be repeated.
     pub fn append(&mut self, value: &impl Serialize) -> io::Result<u64> {
         self.buffer.resize(HEADER, 0);
         append(value, &mut self.buffer);
@@ -101,8 +101,9 @@ impl BlockWriter {
             } else {
                 0
             };
-            *size = (end + room).next_multiple_of(UNIT);
-            self.file.set_len(*size)?;
+            let grown = (end + room).next_multiple_of(UNIT);
+            self.file.set_len(grown)?;
+            *size = grown;
             self.buffer.resize((*size - self.end) as usize, 0);
         }
         self.file.write_all_at(&self.buffer, self.end)?;

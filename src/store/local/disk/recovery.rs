@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use log::warn;
 
 use super::record::{Checkpoint, Record};
-use super::{LOCK, blocks, snapshot};
+use super::{LOCK, blocks, snapshot, space};
 use crate::store::local::Index;
 use crate::store::table::Table;
 use crate::sys::sync_data;
@@ -15,7 +15,7 @@ use crate::sys::sync_data;
 const JOURNAL: &str = "journal-";
 
 /// The files of a directory besides its journals. The consensus writes the first two.
-const OTHER_FILES: [&str; 9] = [
+const OTHER_FILES: [&str; 11] = [
     "promises",
     "promises.new",
     "node",
@@ -24,6 +24,8 @@ const OTHER_FILES: [&str; 9] = [
     blocks::NEW_JOURNAL,
     snapshot::NAME,
     snapshot::UNFINISHED,
+    space::FILES[0],
+    space::FILES[1],
     "lost+found",
 ];
 

@@ -4,9 +4,12 @@ use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use log::warn;
+
 use super::{Log, TICK};
 use crate::base::error::Error;
 use crate::base::location::Location;
+use crate::store::local::Disk;
 use crate::store::log::message::Message;
 
 /// The ticks between two heartbeats on a link.
@@ -18,7 +21,7 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 impl Log {
     pub(super) fn keep_time(self: &Arc<Self>) {
         // A pause of the process adds no ticks, and so does not count against the disk.
-        let (mut busy_ticks, mut cut_links) = (0, Vec::new());
+        let (mut busy_ticks, mut cut_links, mut was_full) = (0, Vec::new(), false);
         for tick in 0.. {
             if self.stopped.wait_for(TICK) {
                 return;
@@ -31,8 +34,7 @@ impl Log {
             self.local.tick();
             self.holders.answers.tick();
             if let Some(disk) = &self.disk {
-                disk.measure();
-                self.node.set_disk_full(disk.full(&self.local).is_some());
+                was_full = self.check_space(disk, was_full);
             }
             self.report_room();
             self.reroute(&mut cut_links);
@@ -59,6 +61,19 @@ impl Log {
                 )));
             }
         }
+    }
+
+    /// Returns true if the disk is full, and logs a change.
+    fn check_space(&self, disk: &Disk, was_full: bool) -> bool {
+        disk.measure(&self.local);
+        let (full, path) = (disk.full(&self.local), disk.path.display());
+        match &full {
+            Some(reason) if !was_full => warn!("{reason}"),
+            None if was_full => warn!("the disk of {path} has room again, so writes are accepted"),
+            _ => (),
+        }
+        self.node.set_disk_full(full.is_some());
+        full.is_some()
     }
 
     /// Closes each link whose direct route has been cut or restored, so that it is dialed again by the right route.
