@@ -237,3 +237,31 @@ fn a_directory_of_the_log_is_used_by_one_process_and_outlasts_a_kill() {
     let replies = connect(&node).pipeline(&["SCARD t", "SISMEMBER t m7", "EXISTS s"]);
     assert_eq!(replies, [":4999", ":0", ":0"]);
 }
+
+#[test]
+fn a_command_with_a_large_reply_takes_effect_once_or_is_refused_under_a_memory_limit() {
+    let limits = ["--max-work-memory=67108864", "--max-value=2097152"];
+    let stores = Stores::start_on_log(2, &[REDIS, limits].concat());
+    let (mut client, length) = (connect(&stores.nodes[1]), 2_000_000);
+    let fill = format!("SETRANGE k {} x", length - 1);
+    let script = eval("redis.call('incr', 'n') return redis.call('get', 'k')", "0");
+    let commands = [
+        &fill, "WATCH k", "MULTI", "INCR n", "GET k", "EXEC", &script, "GETDEL k", "INCR n",
+    ];
+    let replies = client.pipeline(&commands);
+    assert!(replies[5].starts_with("[:1, ") && replies[5].len() > length);
+    assert!(replies[6].len() > length && replies[7] == replies[6]);
+    assert_eq!(replies[8], ":3");
+
+    client.call(&fill);
+    let many = format!("MGET{}", " k".repeat(20));
+    assert!(client.call(&many).contains("--max-work-memory"));
+    let replies = client.pipeline(&["MULTI", "INCR n", &many, "EXEC", "INCR n"]);
+    assert!(replies[3].contains("--max-work-memory"));
+    assert_eq!(replies[4], ":4");
+
+    let digest = client.call("SCRIPT LOAD return(1)");
+    let run = format!("EVALSHA {} 0", &digest[1..]);
+    let replies = client.pipeline(&["MULTI", &run, "SCRIPT FLUSH", "GET k", "EXEC"]);
+    assert!(replies[4].starts_with("[:1, +OK, "));
+}

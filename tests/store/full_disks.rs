@@ -13,7 +13,7 @@ use thrifty_p2p::testing::durable::engine::{Engine, Fjall};
 use thrifty_p2p::testing::durable::row::RowWrite;
 
 use crate::common::http::{HTTP, get, http_of};
-use crate::common::stores::{Stores, settle, stats};
+use crate::common::stores::{ONE_LOG, Stores, settle, stats};
 use crate::common::{NodeProcess, SOON, command_path, eventually, run, skip};
 
 const MIB: usize = 1 << 20;
@@ -218,10 +218,19 @@ fn an_idle_node_gives_back_the_space_of_deleted_overwritten_and_expired_values()
 
 #[test]
 fn a_disk_that_another_program_fills_is_named_and_values_still_expire() {
+    fill_under_a_node(&[]);
+}
+
+#[test]
+fn the_log_goes_on_when_another_program_fills_its_disk() {
+    fill_under_a_node(&[ONE_LOG]);
+}
+
+fn fill_under_a_node(engine: &[&str]) {
     let Some(disk) = SmallDisk::new(100) else {
         return;
     };
-    let (mut node, client) = disk.node(&["--bootstrap", "--replicas", "1"]);
+    let (mut node, client) = disk.node(&[engine, &["--bootstrap", "--replicas", "1"]].concat());
     client.put(b"kept", b"value").unwrap();
     client.put(b"deleted", b"value").unwrap();
     client
@@ -248,7 +257,7 @@ fn a_disk_that_another_program_fills_is_named_and_values_still_expire() {
     });
 
     node.kill();
-    let (node, client) = disk.node(&[]);
+    let (node, client) = disk.node(engine);
     settle([&node]);
     assert_eq!(
         ask("storelist", &node),

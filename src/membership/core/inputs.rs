@@ -146,7 +146,8 @@ impl Membership {
     }
 
     /// Records the local kernel's proof that the process of this generation has exited. If the member
-    /// was out of reach, it now counts as exited, and the other members are told.
+    /// was out of reach, it now counts as exited, and the other members are told. A suspect
+    /// that the service has reported becomes DOWN at the next tick.
     pub fn process_ended(&mut self, now: Now, location: &Location, generation: i64) {
         self.advance_to(now);
         let record = self.table.get(location);

@@ -103,7 +103,10 @@ pub(super) fn exec(
         let (mut replies, mut bytes) = (Vec::with_capacity(calls.len()), 0);
         for call in calls {
             let (reply, time) = run(workspace, call, resp);
-            bytes += reply.stored_bytes();
+            bytes += match &reply {
+                Reply::Stored(_, range) => range.len(),
+                other => other.stored_bytes(),
+            };
             if reply.aborts_request() {
                 return Err(reply);
             }

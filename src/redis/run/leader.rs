@@ -210,10 +210,11 @@ impl FrameRun<'_> {
         let (client, mut answers) = ((received.origin, sender.client), Vec::with_capacity(128));
         let (quota, mut lack) = (sender.quota + steps.len(), None);
         for step in values(steps) {
-            let refused = self.workspace.refused.len();
+            let (lookups, refused) = (self.workspace.lookups, self.workspace.refused.len());
             self.workspace.quota = Quota::new(quota);
             lack = self.run_step(step, (client, sender), &mut answers).err();
             if lack.is_some() {
+                self.workspace.lookups = lookups;
                 self.workspace.refused.truncate(refused);
             }
             self.end_request();
@@ -295,6 +296,13 @@ impl FrameRun<'_> {
                 return Ok(());
             }
             Step::Exec { is_watching, calls } => {
+                // A change of the scripts cannot be undone, so a second attempt would give other replies.
+                if calls
+                    .iter()
+                    .any(|it| it.words.0[0].eq_ignore_ascii_case(b"script"))
+                {
+                    self.use_largest_quota();
+                }
                 let result = if !is_watching || self.watch_holds(client) {
                     self.workspace
                         .if_allowed(Reach::Any, |it| command::exec(it, &calls, sender.resp))

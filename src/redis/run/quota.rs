@@ -14,8 +14,9 @@ use crate::redis::wire::reply::{MAX_WORKING_BYTES, Reply, TOO_MUCH_DATA};
 /// A reply exists as a result and as encoded bytes.
 const COPIES: usize = 2;
 
-/// A command may stop long before it knows its whole size, so each attempt gets this many times the last one's quota.
-const GROWTH: usize = 8;
+/// A command may stop long before it knows its whole size, so each attempt gets a multiple of the last one's quota.
+/// The first factor applies if that much memory is free at once.
+const GROWTH: [usize; 2] = [8, 2];
 
 /// The most bytes that one attempt of a command may build or search.
 pub(super) struct Quota {
@@ -48,7 +49,7 @@ impl Quota {
         Ok(())
     }
 
-    /// Returns the quota that a command needs at least, if its reply is an error that a larger quota may avoid.
+    /// Ends an attempt. Returns what it has asked for, if its reply is an error that a larger quota may avoid.
     pub fn lack(&mut self, reply: &Reply) -> Option<usize> {
         let wanted = mem::take(&mut self.wanted);
         (wanted > self.bytes && *reply == TOO_MUCH_DATA).then_some(wanted)
@@ -65,6 +66,8 @@ pub(crate) struct ReservedQuota {
     bytes: usize,
     /// The quota that needs no reservation.
     free: usize,
+    /// The quota to wait for, if there is no memory for `bytes` at once.
+    fallback: Option<usize>,
     memory: Reservation,
 }
 
@@ -79,6 +82,7 @@ impl ReservedQuota {
         ReservedQuota {
             bytes: free,
             free,
+            fallback: None,
             memory: memory.sibling(),
         }
     }
@@ -94,9 +98,10 @@ impl ReservedQuota {
     /// Ends an attempt. If it has lacked memory, the next one gets a larger quota.
     pub fn renew(&mut self, lack: Option<usize>) {
         self.memory.set(0);
-        self.bytes = lack.map_or(self.free, |needed| {
+        (self.bytes, self.fallback) = lack.map_or((self.free, None), |needed| {
             let most = MAX_WORKING_BYTES.min(self.memory.room() / COPIES);
-            needed.max(most.min(self.bytes * GROWTH))
+            let [ample, modest] = GROWTH.map(|factor| needed.max(most.min(self.bytes * factor)));
+            (ample, Some(modest))
         });
     }
 
@@ -104,6 +109,11 @@ impl ReservedQuota {
     pub fn poll(&mut self) -> Poll<Result<(), Shortage>> {
         if !self.is_raised() {
             return Poll::Ready(Ok(()));
+        }
+        if let Some(modest) = self.fallback.take()
+            && !self.memory.try_cover(self.bytes * COPIES, Use::Step)
+        {
+            self.bytes = modest;
         }
         self.memory.poll_cover(self.bytes * COPIES, Use::Step)
     }

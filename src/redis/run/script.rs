@@ -1,4 +1,4 @@
-//! Runs a script at the leader. It runs once, and its effects stay private until it has ended.
+//! Runs a script at the leader. Its effects stay private until it has ended.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub(super) fn eval(
         resp,
     };
     let time = LONG_RUN.time.saturating_sub(workspace.script_time);
-    // Only one script runs at a time, so its client reserves nothing for it.
+    // Only one script runs at a time, so nothing is reserved for it. It must leave room for its arguments and its reply.
     let memory = LONG_RUN.memory.min(service.requests.claim_with_loan() / 3);
     let limits = Limits {
         time,

@@ -78,6 +78,7 @@ pub(super) struct Workspace<'a> {
     /// The date at which all commands take effect.
     pub now: i64,
     pub quota: Quota,
+    /// What the scripts of the present client have called in vain.
     pub refused: Vec<RefusedCall>,
     /// Why the source could not give a key. No reply counts then.
     pub obstacle: Option<Obstacle>,
@@ -154,7 +155,7 @@ impl<'a> Workspace<'a> {
     pub fn run(&mut self, key: &[u8], operation: &Operation) -> Reply {
         let outcome = match operation {
             Operation::Across(procedure) => self.run_procedure(procedure),
-            // It may reply with the value that it replaces, and then exceed the quota after its change.
+            // `GETSET` and `GETDEL` know the size of their reply only after their change, which may have to be undone.
             Operation::Update(..) | Operation::Deletion(_) if self.exceeds_quota(key) => {
                 self.atomically(Undo::Rare, |it| it.run_on_key(key, operation))
             }

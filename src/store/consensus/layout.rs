@@ -122,8 +122,8 @@ pub struct Seal {
     pub is_sure: bool,
     /// The ranges of which it has every key, as of `last`.
     pub held: Ranges,
-    /// The ranges that it held when it last fell behind. Its keys there are stale.
-    pub remains: Option<(Position, Ranges)>,
+    /// The ranges that it held when it fell behind, each with its position then. Its keys there are stale.
+    pub remains: Vec<(Position, Ranges)>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -181,13 +181,19 @@ impl Keys {
         self.call(&Request::Transaction(comparisons, writes, attempt))?
     }
 
-    /// Returns the error for a write that this node does not pass on. It says so if an earlier attempt has run.
+    /// Returns the error for a write that this node does not pass on. The error is an unknown outcome if an earlier
+    /// attempt may have run.
     pub fn refusal(&self, write: &Write<'_>, error: StoreError) -> StoreError {
         let has_run = |attempt: &Attempt| {
             let receipts = self.read(&[attempt.receipt_key()], MAX_VALUE).ok();
             attempt.has_receipt_in(receipts.and_then(|mut it| it.pop()??.value))
         };
-        match write.attempt.filter(|it| it.is_retry || has_run(it)) {
+        // Only the rights can have changed since an earlier attempt at this node.
+        let is_denied = error.kind() == RefusalKind::Denied;
+        match write
+            .attempt
+            .filter(|it| it.is_retry || (is_denied && has_run(it)))
+        {
             Some(_) => error.after_earlier_attempt(),
             None => error,
         }

@@ -69,7 +69,7 @@ fn run(draft: &mut Draft<'_>, requests: &[Received]) {
     }
 }
 
-/// Reads the flat values of as many of the first keys as have `max_bytes`. Fails at once if `get` does.
+/// Reads the flat values of as many of the first keys as fit into `max_bytes`. Fails at once if `get` does.
 pub(super) fn fetch<E>(
     keys: &[impl AsRef<[u8]>],
     max_bytes: usize,
@@ -184,10 +184,13 @@ fn growth(key: Key<'_>, before: Option<&Value>, after: Option<&Value>) -> Growth
             + content
             + value.expires_at().map_or(0, |it| size_of_val(&it))) as i64
     };
+    let bytes = after.map_or(0, size) - before.map_or(0, size);
     Growth {
         point: key.point,
-        bytes: after.map_or(0, size) - before.map_or(0, size),
-        written: after.map_or(0, |value| value.len()),
+        bytes,
+        written: after
+            .map_or(0, |value| value.len())
+            .max(bytes.max(0) as usize),
         is_addition: after.is_some(),
     }
 }

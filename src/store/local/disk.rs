@@ -19,7 +19,7 @@
 //! |---|---|
 //! | `recovery` | Reads a directory. |
 //! | `snapshot` | Writes and reads a snapshot. |
-//! | `space` | Measures the free space. |
+//! | `space` | Measures the free space, and keeps some for the writes that find none. |
 //! | `blocks` | Writes and reads a file of blocks with checksums. |
 //! | `record`, `node_record` | Define what the files hold. |
 
@@ -57,7 +57,7 @@ const LOCK: &str = "lock";
 const REMEDY: &str = "move the directory aside and start with an empty one, which copies the keys from the other \
     replicas. If there are none, restore a backup";
 
-/// A snapshot is due when it would free this many bytes, and twice as many as the table has.
+/// A busy node with plenty of room writes no snapshot that would free fewer bytes.
 const MIN_GAIN: u64 = 64 << 20;
 
 /// The longest time for which `--sync interval` leaves a frame unsynced.
@@ -134,6 +134,7 @@ impl Disk {
             }
             let (recovered, bytes) = recovery::recover(path, table, &journals, known)
                 .map_err(|e| io::Error::other(format!("{e}; {REMEDY}")))?;
+            snapshot::remove_unfinished(path)?;
             let last = journals.last().copied().unwrap_or(0);
             // A new directory must outlast a power cut too.
             sync_directory(&path.join(".."))?;
@@ -195,11 +196,10 @@ impl Disk {
 
     /// Returns the reason with which writes of values are refused, if the disk is full.
     pub fn full(&self, local: &Local) -> Option<String> {
-        let ((free, reserve), node) = (self.space(local), local.node.location());
+        let ((free, reserve), path) = (self.space(local), self.path.display());
         let lacking = reserve.checked_sub(free)?.div_ceil(1 << 20);
         Some(format!(
-            "at {node}, the disk of {} is full: writes are refused until another {lacking} MiB are free",
-            self.path.display()
+            "the disk of {path} is full: writes are refused until another {lacking} MiB are free"
         ))
     }
 
@@ -226,7 +226,9 @@ impl Disk {
         let write_snapshots = move || {
             for header in to_write {
                 events.wait_for_table();
-                events.on_checkpointed(replace_journals(&self.path, local, header).map_err(failed));
+                events.on_checkpointed(
+                    replace_journals((&self.path, &self.space), local, header).map_err(failed),
+                );
                 self.snapshot_bytes
                     .store(snapshot::size(&self.path), Relaxed);
                 open.fetch_sub(1, Relaxed);
@@ -274,19 +276,19 @@ impl Disk {
                     }
                     Job::Probe if synced_at.elapsed() < SYNC_INTERVAL => (),
                     Job::Probe => {
-                        bytes += self.space.write(|| journal.append(&Vec::<Record>::new()))?
+                        bytes += self.space.append(&mut journal, &Vec::<Record>::new())?
                     }
                 }
             }
             let has_start = records.iter().any(|it| matches!(it, Record::Start(_)));
-            let is_idle = matches!(records.last(), Some(Record::Commit(_) | Record::Start(_)));
+            let is_resting = matches!(records.last(), Some(Record::Commit(_) | Record::Start(_)));
             let must_sync =
                 self.sync == SyncMode::Always || has_start || synced_at.elapsed() >= SYNC_INTERVAL;
             if must_sync && !(records.is_empty() && journal.is_synced()) {
                 synced_at = Instant::now();
             }
             bytes += self.store(&mut journal, &mut records, events, must_sync)?;
-            if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes, is_idle) {
+            if open.load(Relaxed) == 0 && self.is_snapshot_due(local, bytes, is_resting) {
                 events.on_checkpoint_due();
             }
         }
@@ -309,7 +311,7 @@ impl Disk {
         let bytes = if records.is_empty() {
             0
         } else {
-            self.space.write(|| journal.append(records))?
+            self.space.append(journal, records)?
         };
         self.totals.lock().bytes += bytes;
         if must_sync && !journal.is_synced() {
@@ -325,25 +327,28 @@ impl Disk {
         Ok(bytes)
     }
 
-    /// A snapshot is worth a smaller gain if the disk is nearly full, or if the log is idle. But it must fit.
-    fn is_snapshot_due(&self, local: &Local, journal_bytes: u64, is_idle: bool) -> bool {
+    /// A snapshot is worth a smaller gain if the disk is nearly full, or if no frame is waiting. But it must fit.
+    fn is_snapshot_due(&self, local: &Local, journal_bytes: u64, is_resting: bool) -> bool {
         let (files, table) = (
             journal_bytes + self.snapshot_bytes.load(Relaxed),
             local.table.bytes() as u64,
         );
         let (free, reserve) = self.space(local);
-        let gain = match (free < 2 * reserve, is_idle) {
+        let gain = match (free < 2 * reserve, is_resting) {
             (true, _) => table / 4 + MIN_GAIN / 16,
             (false, true) => (2 * table).max(MIN_GAIN / 16),
             (false, false) => (2 * table).max(MIN_GAIN),
         };
-        files > table + gain && free > table
+        // Even refusals take frames, so the journals of a full disk would soon leave no room for a snapshot.
+        let is_last_chance = free < reserve && journal_bytes > SPARE_BYTES / 2;
+        (files > table + gain || is_last_chance) && free > table
     }
 
     fn create_journal(&self, number: u64) -> io::Result<BlockWriter> {
-        let mut journal = BlockWriter::create_journal(&recovery::journal(&self.path, number))?;
+        let path = recovery::journal(&self.path, number);
+        let mut journal = self.space.write(|| BlockWriter::create_journal(&path))?;
         if self.sync == SyncMode::Interval {
-            journal.append(&vec![Record::Interval])?;
+            self.space.append(&mut journal, &vec![Record::Interval])?;
             journal.sync()?;
         }
         sync_directory(&self.path)?;
@@ -370,9 +375,13 @@ impl Disk {
 }
 
 /// Writes a snapshot, and removes the journals that it replaces.
-fn replace_journals(path: &Path, local: &Local, header: Header) -> io::Result<()> {
+fn replace_journals(
+    (path, space): (&Path, &Space),
+    local: &Local,
+    header: Header,
+) -> io::Result<()> {
     let first_journal = header.first_journal;
-    snapshot::write(path, &local.table, header, || {
+    snapshot::write((path, space), &local.table, header, || {
         let until = local.last_effect();
         // With `--sync interval`, the table is ahead of the disk.
         for number in recovery::list_journals(path)? {

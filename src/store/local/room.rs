@@ -52,6 +52,7 @@ impl Local {
         // A frame that is applied in between counts twice, which errs on the safe side.
         let (applied, memory) = (self.applied(), &self.memory);
         let expires_soon = memory.is_worth_a_wait(self.table.brief_bytes());
+        let full_disk = disk.and_then(|it| it.full(self));
         let margin = disk
             .map(|it| it.space(self))
             .map(|(free, reserve)| free.saturating_sub(reserve));
@@ -61,7 +62,7 @@ impl Local {
             limit: memory.limit().map(|_| memory.present_limit()),
             container: memory.container(),
             can_make_room: memory.can_evict() || expires_soon,
-            full_disk: disk.and_then(|it| it.full(self)),
+            full_disk: full_disk.map(|reason| format!("at {}, {reason}", self.node.location())),
             disk_margin: margin
                 .filter(|bytes| *bytes < 2 * MAX_COLLECTION as u64)
                 .map(|bytes| bytes >> 20),

@@ -199,7 +199,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Gives a key a new entry, or deletes the key if the entry has no value.
-    pub fn put(&mut self, key: Key<'_>, entry: Entry) {
+    pub fn put(&mut self, key: Key<'_>, mut entry: Entry) {
         assert!(entry.version <= self.frame.version, "the frame covers it");
         assert!(self.check_open(key).is_ok(), "a closed range never changes");
         match &entry.value {
@@ -214,6 +214,8 @@ impl<'a> Draft<'a> {
         if !self.epoch().held.contains(key.point) {
             self.foreign.update(key.bytes, &entry);
         }
+        // The changes stay until the next frame, and must not keep the replaced content in memory.
+        entry.value = entry.value.map(Value::without_patch);
         self.changes.entries.insert(key.bytes.into(), entry);
     }
 

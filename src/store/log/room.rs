@@ -28,7 +28,7 @@ pub(crate) struct Growth {
     pub point: u32,
     /// The bytes by which its row grows or shrinks.
     pub bytes: i64,
-    /// The bytes that its effect carries.
+    /// About the bytes that its effect carries.
     pub written: usize,
     /// True unless it only removes something. A full disk takes nothing else.
     pub is_addition: bool,
@@ -101,7 +101,7 @@ impl Rooms {
         self.take(|seat| -(used[seat] as f64 * part) as i64);
     }
 
-    /// Counts the changes of one request, unless they do not fit. What takes no more memory always does.
+    /// Counts the changes of one request, unless they do not fit. A deletion always does.
     pub fn admit(&self, changes: &[Growth], allowance: Allowance) -> Result<(), StoreError> {
         if !self.are_limited() {
             return Ok(());

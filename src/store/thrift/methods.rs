@@ -125,7 +125,7 @@ impl LogStore {
             .read_within(|| self.keys.fetch_one(key), tariffs::of_entry)
     }
 
-    /// Reads as many of the first keys as have `max_bytes` in their values, and at least one.
+    /// Reads as many of the first keys as fit into `max_bytes` with their values, and at least one.
     fn fetch_first(
         &self,
         keys: &[Vec<u8>],

@@ -76,9 +76,12 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
         };
         assert!(eventually(ms(3_000), || has_logged(leaves, words)));
         scene.kill_with_proof(&[dies]);
-        sleep(ms(1_500));
-        scene.start(3);
-        assert_ends(&scene, 3, 3, "is leaving its cluster");
+        // On the log, the node knows at once that it is the last one.
+        if !*ALL_ON_LOG {
+            sleep(ms(1_500));
+            scene.start(3);
+            assert_ends(&scene, 3, 3, "is leaving its cluster");
+        }
         assert_ends(&scene, leaves, 4, "saved 2 keys to");
     });
 }

@@ -16,7 +16,6 @@ use crate::cluster::{self, Cluster, DATABASE, client, location, stats};
 use crate::kernel::{self, Host, Link, eventually, ms, now, sleep, up_to};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{NO_REPLICATION, next_call, owners};
-use crate::seeds::ALL_ON_LOG;
 use crate::trial::assert_nobody_was_removed;
 
 /// Returns `count` names of 100 bytes, each between `before` and `after`.
@@ -429,7 +428,7 @@ fn a_snapshot_needs_room_only_for_the_replaced_parts_of_a_large_value() {
         let lines = dump_during("RPUSH list later");
         assert!(lines.contains("03999") && !lines.contains("later"));
         // The node keeps the dumped version for a while.
-        sleep(ms(if *ALL_ON_LOG { 35_000 } else { 15_000 }));
+        sleep(ms(15_000));
         assert!(!dump_during("LTRIM list 0 9").contains("03999"));
         let restart = "more has been overwritten";
         assert!(crate::story::has_logged(kernel::host(), restart));

@@ -20,6 +20,7 @@ use crate::kernel::{
 use crate::legacy_handler::{Handler, STORE};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::{Scene, owners};
+use crate::seeds::ALL_ON_LOG;
 use crate::story::has_logged;
 
 /// A store of the original.
@@ -373,8 +374,10 @@ fn a_key_that_only_the_original_holds_is_deleted_also_after_a_read_or_while_it_h
 fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
     simulate(1, || {
         let (scene, [_, ours]) = Scene::before_join("");
-        scene.spoil(&[ours], &[2], DelaysCalls("put", ms(60_000)));
-        kernel::stop(join_original(&scene).process);
+        // The log sends a legacy node its keys soon after the join.
+        let original = Original::start(scene.new_host(), Some(1));
+        sleep(ms(if *ALL_ON_LOG { 10 } else { 3_000 }));
+        kernel::stop(original.process);
         scene.interrupt(ours);
         assert_eq!(scene.wait_for_end(ours), 4);
         assert!(has_logged(

@@ -19,9 +19,14 @@ const RELAY: Host = 1;
 /// The members have begun to rest this long after the cluster has settled.
 const CALM: Duration = ms(3_000);
 
-/// Counts the reports that are sent in the next second of the consensus, whose clock runs twice as fast on the log.
+/// Returns this many milliseconds of the consensus, whose clock runs twice as fast on the log.
+fn in_consensus(millis: u64) -> Duration {
+    ms(if *ALL_ON_LOG { millis / 2 } else { millis })
+}
+
+/// Counts the reports that are sent in the next second of the consensus.
 fn reports_per_second() -> usize {
-    let (end, mut count) = (now() + ms(if *ALL_ON_LOG { 500 } else { 1_000 }), 0);
+    let (end, mut count) = (now() + in_consensus(1_000), 0);
     while wait_for_call("report", end.saturating_sub(now())).is_some() {
         count += 1;
     }
@@ -45,7 +50,7 @@ fn the_reports_of_a_cluster_at_rest_grow_no_faster_than_the_cluster() {
         (7..=crate::long::amount(8, 20) as Host).for_each(|host| cluster.start(host));
         cluster.settle();
         let hosts = cluster.running();
-        cluster.spoil(&hosts, &hosts, Delays(ms(40)));
+        cluster.spoil(&hosts, &hosts, Delays(in_consensus(40)));
         assert_at_rest(&cluster);
     });
 }

@@ -299,12 +299,13 @@ fn watchers_beyond_the_limits_are_refused_and_other_calls_are_served() {
             });
             polled.err().map(|error| error.refusal_kind().unwrap())
         };
-        assert_eq!([0, 1, 2].map(|prefix| poll(prefix, b"", 0)), [None; 3]);
-        assert_eq!(poll(3, b"", 0), Some(RefusalKind::OverLimit));
+        let prefixes = if *ALL_ON_LOG { 18 } else { 3 };
+        assert!((0..prefixes).all(|prefix| poll(prefix, b"", 0).is_none()));
+        assert_eq!(poll(prefixes, b"", 0), Some(RefusalKind::OverLimit));
         assert_eq!(poll(0, b"bad", 0), Some(RefusalKind::Invalid));
         assert_eq!(poll(0, b"", -1), Some(RefusalKind::Invalid));
         sleep(ms(35_000));
-        assert_eq!(poll(3, b"", 0), None, "unused feeds make room");
+        assert_eq!(poll(prefixes, b"", 0), None, "unused feeds make room");
     });
 }
 

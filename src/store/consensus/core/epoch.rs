@@ -197,7 +197,7 @@ impl Core {
     }
 
     /// Starts a ballot if this node has waited long enough for other members to reach a decision. `rank` is
-    /// the number of reachable members that have a smaller voter id, and so get their turn first.
+    /// the number of running members in reach that have a smaller voter id, and so get their turn first.
     fn begin_ballot_in_turn(&mut self, now: u64, rank: u64, random: u64) {
         // The wait starts again with every higher ballot, to give that ballot time to finish.
         let ballot = self.paxos.promised;

@@ -16,7 +16,7 @@ pub(crate) struct Standing {
     pub epoch: Option<(Identity, ConfigurationId)>,
     /// These three are as in a [`Seal`](crate::store::consensus::layout::Seal).
     pub held: Ranges,
-    pub remains: Option<(Position, Ranges)>,
+    pub remains: Vec<(Position, Ranges)>,
     pub is_sure: bool,
     /// Set if some of `held` was copied from a sealed node. The later frames of the tail lack their effects on it.
     pub copied_until: Option<Index>,

@@ -12,6 +12,7 @@ use serde_bytes::ByteBuf;
 
 use super::blocks::{self, BlockWriter};
 use super::record::Checkpoint;
+use super::space::Space;
 use crate::protocol::large::{Assembly, Attachment, Link};
 use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
@@ -59,15 +60,15 @@ struct LargeRow {
 
 /// Writes a snapshot. `applying` returns the last frame that the table has begun to take, once the journals have it.
 pub(super) fn write(
-    directory: &Path,
+    (directory, space): (&Path, &Space),
     table: &Table,
     header: Header,
     applying: impl FnOnce() -> io::Result<Index>,
 ) -> io::Result<()> {
-    let mut file = BlockWriter::create(&directory.join(UNFINISHED))?;
+    let mut file = space.write(|| BlockWriter::create(&directory.join(UNFINISHED)))?;
     let (mut next, mut unsynced) = (Some(Cursor::default()), 0);
     let mut append = |part: Part| {
-        unsynced += file.append(&part)?;
+        unsynced += space.append(&mut file, &part)?;
         if unsynced > SYNC_BYTES {
             unsynced = 0;
             file.sync()?;
@@ -102,6 +103,14 @@ pub(super) fn write(
     file.sync()?;
     fs::rename(directory.join(UNFINISHED), directory.join(NAME))?;
     sync_directory(directory)
+}
+
+/// Frees the space of a snapshot that a crash has interrupted.
+pub(super) fn remove_unfinished(directory: &Path) -> io::Result<()> {
+    match fs::remove_file(directory.join(UNFINISHED)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
 }
 
 /// Puts the keys of a directory's snapshot into `table`, if there is one. Returns its header and its last frame.

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use log::warn;
+use serde::Serialize;
 
+use super::blocks::BlockWriter;
 use crate::store::durable::ballast::Ballast;
 use crate::store::durable::quota::Quota;
 use crate::sys::{Mutex, free_bytes, is_out_of_space};
@@ -13,9 +15,11 @@ use crate::sys::{Mutex, free_bytes, is_out_of_space};
 /// These files have a name only for a moment, but a crash can leave them behind.
 pub(super) const FILES: [&str; 2] = ["space.ballast", "space.probe"];
 
-/// A file system that reports this much room, but refuses a write, has a quota. The quota is forgotten once it leaves
-/// this much beyond the reserve.
+/// A file system that reports this much room, but refuses a write, has a quota.
 const PLENTY: u64 = 32 << 20;
+
+/// A quota is forgotten once it leaves this much beyond the reserve.
+const MARGIN: u64 = 32 << 20;
 
 #[derive(Default)]
 struct State {
@@ -28,15 +32,21 @@ pub(super) struct Space {
     /// The lock is held during a measurement, which may take all the room for a moment.
     state: Mutex<State>,
     free: AtomicU64,
+    /// The bytes that have been written since the last measurement.
+    written: AtomicU64,
 }
 
 impl Space {
+    /// Takes the ballast, if there is room for it.
     pub fn new(directory: &Path) -> Space {
-        Space {
+        let space = Space {
             directory: directory.into(),
             state: Mutex::default(),
-            free: free_bytes(directory).into(),
-        }
+            free: AtomicU64::new(0),
+            written: AtomicU64::new(0),
+        };
+        space.measure(0);
+        space
     }
 
     /// Returns the free bytes at the last measurement.
@@ -46,12 +56,14 @@ impl Space {
 
     /// Looks at the file system again. `reserve` is the number of free bytes that the node needs.
     pub fn measure(&self, reserve: u64) {
-        let (mut state, enough) = (self.state.lock(), reserve + PLENTY);
+        let (mut state, enough) = (self.state.lock(), reserve + MARGIN);
         if matches!(state.ballast, Ballast::Denied) {
             self.suspect_quota(&mut state);
         }
+        let written = self.written.swap(0, Relaxed);
         let free = match &mut state.quota {
             Some(quota) => {
+                quota.spend(written);
                 quota.measure(&self.directory.join(FILES[1]), enough);
                 quota.free()
             }
@@ -61,6 +73,13 @@ impl Space {
         };
         state.quota.take_if(|_| free >= enough);
         self.free.store(free, Relaxed);
+    }
+
+    /// Appends a block to a file, and returns its size.
+    pub fn append(&self, file: &mut BlockWriter, value: &impl Serialize) -> io::Result<u64> {
+        let bytes = self.write(|| file.append(value))?;
+        self.written.fetch_add(bytes, Relaxed);
+        Ok(bytes)
     }
 
     /// Calls `write`. If that finds no room, it releases the ballast and calls it once more.
@@ -74,7 +93,6 @@ impl Space {
             self.suspect_quota(&mut state);
         }
         state.ballast = Ballast::Released;
-        self.free.store(0, Relaxed);
         write()
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::blocks::BlockWriter;
 use super::snapshot::{self, Header};
+use super::space::Space;
 use super::{Checkpoint, Disk, Record, Standing, Start, recovery};
 use crate::base::rng::Rng;
 use crate::protocol::collections::{Collection, Contents, Kind, to_flat};
@@ -113,7 +114,13 @@ fn a_snapshot_that_shows_each_key_at_another_instant_is_repaired_by_the_journal(
                 ..Checkpoint::default()
             },
         };
-        snapshot::write(directory.path(), &shown, header, || Ok(30)).unwrap();
+        snapshot::write(
+            (directory.path(), &Space::new(directory.path())),
+            &shown,
+            header,
+            || Ok(30),
+        )
+        .unwrap();
         write_journal(
             directory.path(),
             2,
@@ -217,4 +224,13 @@ fn a_journal_that_has_been_truncated_or_removed_is_damage() {
     }
     fs::remove_file(journal).unwrap();
     assert!(!opens());
+}
+
+#[test]
+fn an_interrupted_snapshot_takes_no_space_after_a_restart() {
+    let directory = tempfile::tempdir().unwrap();
+    let unfinished = directory.path().join(snapshot::UNFINISHED);
+    fs::write(&unfinished, "half").unwrap();
+    Disk::open(directory.path(), SyncMode::Always, &Table::default(), 0).unwrap();
+    assert!(!unfinished.exists());
 }

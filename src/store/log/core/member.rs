@@ -144,16 +144,11 @@ impl<C> Member<C> {
         let is_current = keep == layout.cut && share.needs.is_some();
         // A node that leaves keeps its rows, like one that falls behind.
         let has_ranges = seat.is_some() && !share.wanted.is_empty();
-        let remains = if !(is_current && has_ranges) && !held.covers(&self.standing.held) {
-            self.position().map(|at| (at, self.standing.held.clone()))
+        if !(is_current && has_ranges) && !held.covers(&self.standing.held) {
+            self.remember_held(&layout.closed());
         } else if has_ranges && held == share.wanted {
-            // The rows of closed ranges stay, and may be the last copies.
-            let remains = self.standing.remains.take();
-            let remains = remains.map(|(at, ranges)| (at, &ranges & &layout.closed()));
-            remains.filter(|(_, ranges)| !ranges.is_empty())
-        } else {
-            self.standing.remains.take()
-        };
+            self.forget_remains_outside(&layout.closed());
+        }
         // Mutation: `(keep - self.committed) as usize` → `self.tail.len()` fails `at_every_step`.
         self.tail.truncate((keep - self.committed) as usize);
         self.commit_until(keep);
@@ -179,7 +174,7 @@ impl<C> Member<C> {
         self.standing = Standing {
             epoch,
             held,
-            remains,
+            remains: mem::take(&mut self.standing.remains),
             is_sure: seat.is_some(),
             copied_until: None,
         };
@@ -211,6 +206,22 @@ impl<C> Member<C> {
         } else {
             (self.committed, Ranges::NONE)
         }
+    }
+
+    /// Records how recent the rows of the held ranges are, before this node stops holding them.
+    fn remember_held(&mut self, closed: &Ranges) {
+        let held = self.standing.held.clone();
+        self.forget_remains_outside(&(closed - &held));
+        let remains = self.position().map(|at| (at, held));
+        self.standing.remains.extend(remains);
+    }
+
+    /// The rows of `closed` ranges are never dropped or replaced, and may be the last copies.
+    fn forget_remains_outside(&mut self, closed: &Ranges) {
+        self.standing.remains.retain_mut(|(_, ranges)| {
+            *ranges = &*ranges & closed;
+            !ranges.is_empty()
+        });
     }
 
     fn position(&self) -> Option<Position> {
@@ -246,7 +257,7 @@ impl<C> Member<C> {
     /// Stops claiming the open ranges, because this node's frames end before the cut.
     pub fn renounce(&mut self, closed: &Ranges) {
         if !closed.covers(&self.standing.held) {
-            self.standing.remains = self.position().map(|at| (at, self.standing.held.clone()));
+            self.remember_held(closed);
             self.standing.held = &self.standing.held & closed;
         }
         self.standing.is_sure = false;
