@@ -93,6 +93,8 @@ impl Space {
             self.suspect_quota(&mut state);
         }
         state.ballast = Ballast::Released;
+        // The ballast would not last until the next measurement.
+        self.free.store(0, Relaxed);
         write()
     }
 

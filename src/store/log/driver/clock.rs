@@ -23,6 +23,10 @@ impl Log {
         // A pause of the process adds no ticks, and so does not count against the disk.
         let (mut busy_ticks, mut cut_links, mut was_full) = (0, Vec::new(), false);
         for tick in 0.. {
+            if let Some(disk) = &self.disk {
+                was_full = self.check_space(disk, was_full);
+            }
+            self.report_room();
             if self.stopped.wait_for(TICK) {
                 return;
             }
@@ -33,10 +37,6 @@ impl Log {
             });
             self.local.tick();
             self.holders.answers.tick();
-            if let Some(disk) = &self.disk {
-                was_full = self.check_space(disk, was_full);
-            }
-            self.report_room();
             self.reroute(&mut cut_links);
             for laggard in &self.laggards() {
                 self.node.request_review(laggard);
