@@ -13,6 +13,7 @@ import ssl
 import subprocess
 import tempfile
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -75,11 +76,19 @@ def tool(name: str) -> str:
     return found
 
 
+RECENT_PORTS: deque[int] = deque(maxlen=100)
+
+
 def free_port() -> int:
     """Returns a port that is free at all addresses, because a relay needs it at a second one."""
     with socket.socket() as probe:
         probe.bind(("", 0))
-        return int(probe.getsockname()[1])
+        port = int(probe.getsockname()[1])
+    # The server that has got this port before may not have bound it yet.
+    if port in RECENT_PORTS:
+        return free_port()
+    RECENT_PORTS.append(port)
+    return port
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
