@@ -296,23 +296,7 @@ impl FrameRun<'_> {
                 return Ok(());
             }
             Step::Exec { is_watching, calls } => {
-                // A change of the scripts cannot be undone, so a second attempt would give other replies.
-                if calls
-                    .iter()
-                    .any(|it| it.words.0[0].eq_ignore_ascii_case(b"script"))
-                {
-                    self.use_largest_quota();
-                }
-                let result = if !is_watching || self.watch_holds(client) {
-                    self.workspace
-                        .if_allowed(Reach::Any, |it| command::exec(it, &calls, sender.resp))
-                        .flatten()
-                } else {
-                    Err(Reply::NilArray)
-                };
-                if let Err(error) = &result {
-                    self.check_quota(error)?;
-                }
+                let result = self.exec(&calls, is_watching.then_some(client), sender.resp)?;
                 self.observers.watches.end(client);
                 self.answer_exec(result, sender.resp, answers);
                 return Ok(());
@@ -350,6 +334,36 @@ impl FrameRun<'_> {
         }
         append(&Answer::Done, answers);
         Ok(())
+    }
+
+    /// Runs a transaction, unless the watch of `watcher` is broken. Fails like [`check_quota`](FrameRun::check_quota).
+    fn exec(
+        &mut self,
+        calls: &[Call<'_>],
+        watcher: Option<ClientId>,
+        resp: Resp,
+    ) -> Result<Result<Vec<Timed>, Reply>, usize> {
+        if watcher.is_some_and(|it| !self.watch_holds(it)) {
+            return Ok(Err(Reply::NilArray));
+        }
+        // A change of the scripts cannot be undone, so a second attempt would give other replies.
+        let is_final = calls
+            .iter()
+            .any(|it| it.words.0[0].eq_ignore_ascii_case(b"script"));
+        if is_final {
+            self.use_largest_quota();
+        }
+        let run = |workspace: &mut Workspace<'_>| command::exec(workspace, calls, resp);
+        let result = self.workspace.if_allowed(Reach::Any, run).flatten();
+        match result
+            .as_ref()
+            .err()
+            .and_then(|it| self.workspace.quota.lack(it))
+        {
+            None => Ok(result),
+            Some(_) if is_final => Ok(Err(self.workspace.quota.refusal())),
+            Some(lack) => Err(lack),
+        }
     }
 
     fn answer_exec(
