@@ -504,6 +504,7 @@ impl World {
         let Some(core) = &mut node.core else {
             return;
         };
+        let mut newly_seen = Vec::new();
         while let Some(output) = core.next_output() {
             match output {
                 Output::Send(seat, message) => {
@@ -522,7 +523,8 @@ impl World {
                     .push_back(Job::Checkpoint(end.into(), node.table.clone())),
                 Output::Commit(committed) => {
                     node.table.extend(committed.slice.frame.points());
-                    self.seen.extend(committed.slice.frame.points());
+                    let points = committed.slice.frame.points();
+                    newly_seen.extend(points.filter(|it| self.seen.insert(*it)));
                     for ((_, reply), caller) in
                         committed.slice.mail.replies.iter().zip(committed.callers)
                     {
@@ -553,6 +555,20 @@ impl World {
             node.reports.push(report);
             self.is_stuck = false;
         }
+        newly_seen.into_iter().for_each(|it| self.check_disks(it));
+    }
+
+    /// Rule 7: a point is on two disks before anybody sees it.
+    fn check_disks(&self, point: u32) {
+        let has_point = |Node { disk, .. }: &&Node| {
+            let mut tail = disk.end.tail.iter().flat_map(|it| it.points());
+            disk.table.contains(&point) || tail.any(|it| it == point)
+        };
+        let disks = self.nodes.iter().filter(has_point).count();
+        assert!(
+            disks >= self.latest().1.replicas.min(2),
+            "a write is seen from {disks} disks"
+        );
     }
 
     /// Rule 4: a holder with a lease has in its table or its tail all that anybody has seen.
