@@ -1,5 +1,7 @@
 //! `LogPort`: the Redis port as the log sees it. At the leader, it runs the requests of all members' clients.
 
+mod blocking;
+
 use std::mem;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -8,19 +10,16 @@ use std::time::Duration;
 use super::command::{self, Timed};
 use super::greeting::Greeting;
 use super::quota::Quota;
-use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Summary, Unblocked};
-use super::waiters::{Ticket, Waiter, Waiters};
+use super::steps::{Answer, Call, Encoded, Message, Sender, Step, Summary};
+use super::waiters::Waiters;
 use super::watches::Watches;
 use super::workspace::{Reach, Source, Workspace};
 use crate::base::encoding::{append, decode, encode, take, values};
 use crate::protocol::placement::KeyBytes;
-use crate::redis::commands::operation::Operation;
 use crate::redis::commands::operation::procedure::Keys;
-use crate::redis::commands::operation::wait::Wait;
 use crate::redis::pubsub::directory::ClientId;
 use crate::redis::state::service::Service;
-use crate::redis::state::waiters::Demand;
-use crate::redis::wire::reply::{Reply, Resp, strings_in};
+use crate::redis::wire::reply::{Reply, Resp};
 use crate::store::local::{Databases, Index};
 use crate::store::log::{Body, Draft, Language, Log, Port, Received, Seat};
 use crate::sys::{Instant, Mutex};
@@ -422,117 +421,6 @@ impl FrameRun<'_> {
         let keys = self.observers.watches.keys_of(client).to_vec();
         self.delete_expired(keys.iter().map(|key| &key[..]));
         self.observers.watches.holds(client)
-    }
-
-    fn plan_wait(&self, call: &Call<'_>) -> Result<(Operation, Arc<Wait>), Reply> {
-        let (command, now) = (call.command(), self.workspace.now);
-        let planned = command.plan_wait(call.arguments(), call.database, now)?;
-        Ok(planned.expect("the origin has found that the command may block"))
-    }
-
-    fn block(
-        &mut self,
-        call: &Call<'_>,
-        client: ClientId,
-        sender: Sender,
-        ticket: Ticket,
-    ) -> Result<(), usize> {
-        let (operation, wait) = match self.plan_wait(call) {
-            Ok(planned) => planned,
-            Err(error) => {
-                self.unblock(client, sender, error, None);
-                return Ok(());
-            }
-        };
-        let (Ok(reply) | Err(reply)) = self
-            .workspace
-            .if_allowed(Reach::Any, |it| it.run(b"", &operation));
-        self.check_quota(&reply)?;
-        if !reply.is_nil() {
-            let taken_by = wait.undo.as_ref().map(|_| call.clone());
-            self.unblock(client, sender, reply, taken_by);
-            return Ok(());
-        }
-        // The first attempt may have changed a key, as `XREADGROUP` does, and that must not wake this waiter.
-        self.end_request();
-        wait.repeat();
-        let waiting = Message::Waiting {
-            sender,
-            ticket,
-            call: call.clone(),
-        };
-        self.workspace.messages.push((client.0, encode(&waiting)));
-        self.observers.waiters.add(
-            ticket,
-            Waiter {
-                client,
-                sender,
-                call: encode(call),
-                operation,
-                wait,
-            },
-        );
-        Ok(())
-    }
-
-    /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.
-    fn serve_waiters(&mut self) {
-        while let Some((key, demands)) = self.observers.waiters.take_ready() {
-            self.use_largest_quota();
-            for demand in &demands {
-                self.serve_queue(&key, demand);
-            }
-        }
-    }
-
-    fn serve_queue(&mut self, key: &[u8], demand: &Demand) {
-        let mut from = 0;
-        while let Some((ticket, waiter)) = self.observers.waiters.next(key, demand, from) {
-            let (client, mut reply) = (waiter.client, self.workspace.run(b"", &waiter.operation));
-            from = ticket + 1;
-            if self.check_quota(&reply).is_err() {
-                reply = self.workspace.quota.refusal();
-            }
-            if !reply.is_nil() {
-                let waiter = self.observers.waiters.remove(client);
-                let waiter = waiter.expect("the waiter has just been found");
-                let call = decode(&waiter.call).expect("the leader has encoded this call");
-                let taken_by = waiter.wait.undo.as_ref().map(|_| call);
-                self.unblock(client, waiter.sender, reply, taken_by);
-            } else if *demand != Demand::Entries {
-                // Only readers of a stream can each wait for something else.
-                break;
-            }
-            self.end_request();
-        }
-        self.end_request();
-    }
-
-    fn unblock(&mut self, client: ClientId, sender: Sender, reply: Reply, call: Option<Call<'_>>) {
-        let taken_by = call.filter(|_| !reply.is_error());
-        let result = Unblocked {
-            sender,
-            reply: encoded(&(reply, Duration::ZERO), sender.resp, &mut self.scratch),
-            taken_by,
-        };
-        let message = encode(&Message::Unblocked(result));
-        self.workspace.messages.push((client.0, message));
-    }
-
-    fn put_back(&mut self, call: &Call<'_>, reply: &[u8]) {
-        self.use_largest_quota();
-        let items = Reply::Array(
-            strings_in(reply)
-                .map(|it| Reply::Bytes(it.into()))
-                .collect(),
-        );
-        if let Ok((_, wait)) = self.plan_wait(call)
-            && let Some(undo) = &wait.undo
-            && let Some((key, operation)) = undo(&items)
-            && let Reply::Error(error, _) = self.workspace.run(&key, &operation)
-        {
-            log::warn!("a client left while it popped an item, which cannot be put back: {error}");
-        }
     }
 }
 
