@@ -550,8 +550,15 @@ impl World {
                 ..Claim::default()
             },
         );
-        let is_sealed = matches!(report.1.stage, Stage::Sealed(_));
-        if node.epoch == Some(latest) && is_sealed && node.reports.last() != Some(&report) {
+        if let Stage::Sealed(seal) = &report.1.stage
+            && node.epoch == Some(latest)
+            && node.reports.last() != Some(&report)
+        {
+            let synced = node.disk.end.committed + node.disk.end.tail.len() as u64;
+            assert!(
+                seal.last <= synced,
+                "a seal names a frame that is not synced"
+            );
             node.reports.push(report);
             self.is_stuck = false;
         }
