@@ -1,6 +1,6 @@
 """Starts store nodes, Redis and etcd on loopback for a measurement, and kills them afterwards.
 
-With THRIFTY_ONE_LOG=true in the environment, the store nodes run on the log. The first of them is then the leader.
+With THRIFTY_ONE_LOG=true, the store nodes run on the log. The first of them is then the leader.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ pub(super) fn eval(
         resp,
     };
     let time = LONG_RUN.time.saturating_sub(workspace.script_time);
-    // Only one script runs at a time, so nothing is reserved for it. It must leave room for its arguments and its reply.
+    // Only one script runs at a time, so nothing is reserved for it. It must leave room for its arguments and reply.
     let memory = LONG_RUN.memory.min(service.requests.claim_with_loan() / 3);
     let limits = Limits {
         time,
