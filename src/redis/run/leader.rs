@@ -1,6 +1,7 @@
 //! `LogPort`: the Redis port as the log sees it. At the leader, it runs the requests of all members' clients.
 
 mod blocking;
+mod requests;
 
 use std::mem;
 use std::sync::Arc;
@@ -235,16 +236,6 @@ impl FrameRun<'_> {
         answers
     }
 
-    /// Fails with the quota that a command needs at least, if it has stopped for lack of one.
-    fn check_quota(&mut self, reply: &Reply) -> Result<(), usize> {
-        self.workspace.quota.lack(reply).map_or(Ok(()), Err)
-    }
-
-    /// Sets the quota for the commands that no connection can run again.
-    fn use_largest_quota(&mut self) {
-        self.workspace.quota = Quota::largest(&self.workspace.service.requests);
-    }
-
     fn greet(&mut self, origin: Seat, greeting: Greeting) {
         let service = self.workspace.service;
         for (client, name) in greeting.subscriptions {
@@ -392,23 +383,6 @@ impl FrameRun<'_> {
             )
         });
         append(&Answer::Executed(encoded.collect()), answers);
-    }
-
-    /// Tells the observers what the last request has changed.
-    fn end_request(&mut self) {
-        let (workspace, observers) = (&mut self.workspace, &mut *self.observers);
-        // A flush deletes keys without opening them.
-        if workspace.flushed() != self.flushed {
-            let observed = observers.watches.keys().chain(observers.waiters.keys());
-            let is_new = |key: &&KeyBytes| !self.flushed.has_key(key);
-            for key in Vec::from_iter(observed.filter(is_new).cloned()) {
-                if workspace.flushed().has_key(&key) && workspace.had_value(&key) {
-                    observers.on_change(&key);
-                }
-            }
-            self.flushed = workspace.flushed();
-        }
-        workspace.end_request(|key| observers.on_change(key));
     }
 
     fn delete_expired<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) {
