@@ -11,6 +11,7 @@ use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::placement::Key;
 use crate::protocol::ranges::Ranges;
 use crate::protocol::stripes::{STRIPES, points_of};
+use crate::protocol::transactions::is_record;
 use crate::protocol::versions::Entry;
 use crate::store::consensus::layout::Index;
 use crate::sys::MutexGuard;
@@ -37,6 +38,7 @@ pub(super) fn keep(kept: &mut Option<Kept>, frame: &Arc<Frame>) {
 
 impl Local {
     /// Copies one page of these ranges. `fetch` gets the frame that its holder must have applied, and may block.
+    /// Returns the number of keys, without the receipts.
     ///
     /// # Errors
     /// Fails if `fetch` does, if the epoch is over, or if too much has been written meanwhile.
@@ -66,7 +68,7 @@ impl Local {
         for frame in &kept.frames {
             frame.apply(&self.table, &Ranges::NONE);
         }
-        Ok(rows.len())
+        Ok(rows.iter().filter(|(key, _)| !is_record(key)).count())
     }
 
     /// Drops the rows of these ranges, and returns true if there were any.
