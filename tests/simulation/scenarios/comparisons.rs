@@ -8,7 +8,6 @@ use crate::cluster::{Cluster, location};
 use crate::kernel::Link::Delays;
 use crate::kernel::{self, ms};
 use crate::run::simulate;
-use crate::seeds::ALL_ON_LOG;
 use crate::story::has_logged;
 
 fn keys(count: usize) -> Vec<String> {
@@ -40,9 +39,7 @@ fn a_distant_node_with_few_keys_returns_in_a_few_round_trips() {
         info!("the return took {time:?}");
         assert!(time < ms(4_000), "the return took {time:?}");
         cluster.assert_replicated(&keys);
-        // On the log, the receipts of the writes are keys too.
-        let mut counts = 7..=if *ALL_ON_LOG { 9 } else { 7 };
-        assert!(counts.any(|keys| has_logged(3, &format!("rebalance: received {keys} keys"))));
+        assert!(has_logged(3, "rebalance: received 7 keys"));
     });
 }
 

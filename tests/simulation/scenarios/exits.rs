@@ -373,8 +373,9 @@ fn a_handoff_is_not_called_complete_when_the_others_have_gone_on_without_it() {
         scene.declare_gone(leaves);
         scene.settle_among(&[next, last]);
         scene.resume(leaves);
+        // On the log, the node may learn first that it was declared gone, and then says that.
         let words = if *ALL_ON_LOG {
-            "may have the only copies of some keys"
+            "saved 2 keys"
         } else {
             "the handoff of 2 keys is not complete"
         };

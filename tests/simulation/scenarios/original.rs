@@ -376,7 +376,13 @@ fn what_could_not_be_handed_over_is_counted_and_is_a_failure() {
         let (scene, [_, ours]) = Scene::before_join("");
         // The log sends a legacy node its keys soon after the join.
         let original = Original::start(scene.new_host(), Some(1));
-        sleep(ms(if *ALL_ON_LOG { 10 } else { 3_000 }));
+        assert!(eventually(ms(3_000), || has_logged(
+            ours,
+            "is a legacy node"
+        )));
+        if !*ALL_ON_LOG {
+            sleep(ms(3_000));
+        }
         kernel::stop(original.process);
         scene.interrupt(ours);
         assert_eq!(scene.wait_for_end(ours), 4);
