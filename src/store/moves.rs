@@ -7,6 +7,7 @@
 //! A node that returns is a new replica that already has most of the data. It compares digests with the holder, and
 //! replaces the buckets that differ. Deletions therefore need no tombstones.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -22,7 +23,9 @@ use crate::base::location::Location;
 use crate::base::plural::counted;
 use crate::base::refusal::{RefusalKind, StoreError};
 use crate::protocol::large::{Assembly, Attachment, Link};
+use crate::protocol::placement::{Key, KeyBytes};
 use crate::protocol::ranges::Ranges;
+use crate::protocol::transactions::is_record;
 use crate::protocol::types::call_deadline;
 use crate::protocol::versions::Entry;
 
@@ -42,6 +45,7 @@ pub(crate) fn run(log: &Log, received: &Progress, page_delay: Option<Duration>) 
             log,
             epoch: &epoch,
             received,
+            discarded: Cell::new(0),
             page_delay,
         };
         let done = match chore {
@@ -49,6 +53,7 @@ pub(crate) fn run(log: &Log, received: &Progress, page_delay: Option<Duration>) 
             Chore::CopySealed(copy) => mover.copy_sealed(&copy),
             Chore::Tidy => mover.tidy().map(|()| tidied = Some(epoch.id)),
         };
+        mover.report_discarded();
         match (done, received.swap(0, Relaxed)) {
             (Ok(()), 0) => (),
             (Ok(()), keys) => info!("rebalance: received {}", counted(keys, "key")),
@@ -66,6 +71,8 @@ struct Mover<'a> {
     log: &'a Log,
     epoch: &'a Epoch,
     received: &'a Progress,
+    /// The keys that this node had, and has no more.
+    discarded: Cell<usize>,
     page_delay: Option<Duration>,
 }
 
@@ -111,10 +118,34 @@ impl Mover<'_> {
     /// Drops the rows that the holders of a settled layout have made needless.
     fn tidy(&self) -> Result<(), StoreError> {
         let needless = &(&Ranges::all() - &self.epoch.held) - &self.epoch.closed;
-        if self.log.local.discard(self.epoch, &needless)? {
+        let mut has_dropped = false;
+        self.log.local.discard(self.epoch, &needless, |key| {
+            has_dropped = true;
+            self.count_discarded(key.bytes);
+        })?;
+        if has_dropped {
             self.log.checkpoint();
         }
         Ok(())
+    }
+
+    fn count_discarded(&self, key: &[u8]) {
+        self.discarded
+            .update(|count| count + usize::from(!is_record(key)));
+    }
+
+    fn report_discarded(&self) {
+        if let keys @ 1.. = self.discarded.get() {
+            let place = self
+                .log
+                .disk
+                .as_ref()
+                .map_or("memory", |_| "the data directory");
+            info!(
+                "discarded {} from {place} (deleted, or moved to other nodes)",
+                counted(keys, "key")
+            );
+        }
     }
 
     /// Makes these ranges equal to the holder's. Returns the last frame of which a row may have an effect.
@@ -125,12 +156,20 @@ impl Mover<'_> {
             let compared = Ranges::of(*points_in(first).start()..=*points_in(end - 1).end());
             let differing = &(ranges & &compared) - &same;
             if !differing.is_empty() {
-                // The stale rows go first, so that a large value is never in memory twice.
-                self.log.local.discard(self.epoch, &differing)?;
-                until = until.max(self.copy_rows(holder, &differing)?);
+                until = until.max(self.replace(holder, &differing)?);
             }
             first = end;
         }
+        Ok(until)
+    }
+
+    fn replace(&self, holder: &Location, ranges: &Ranges) -> Result<Index, StoreError> {
+        let (local, mut stale) = (&self.log.local, Vec::<KeyBytes>::new());
+        // The stale rows go first, so that a large value is never in memory twice.
+        local.discard(self.epoch, ranges, |key| stale.push(key.bytes.into()))?;
+        let until = self.copy_rows(holder, ranges)?;
+        stale.retain(|key| local.table.version(Key::new(key)).is_none());
+        stale.iter().for_each(|key| self.count_discarded(key));
         Ok(until)
     }
 

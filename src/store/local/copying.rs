@@ -71,20 +71,24 @@ impl Local {
         Ok(rows.iter().filter(|(key, _)| !is_record(key)).count())
     }
 
-    /// Drops the rows of these ranges, and returns true if there were any.
+    /// Drops the rows of these ranges, and passes their keys to `on_removal`.
     ///
     /// # Errors
     /// Fails if the epoch is over, because the next one may need the rows.
-    pub fn discard(&self, epoch: &Epoch, ranges: &Ranges) -> Result<bool, StoreError> {
-        let mut has_dropped = false;
+    pub fn discard(
+        &self,
+        epoch: &Epoch,
+        ranges: &Ranges,
+        mut on_removal: impl FnMut(Key<'_>),
+    ) -> Result<(), StoreError> {
         for stripe in 0..STRIPES {
             let part = ranges & &Ranges::of(points_of(stripe));
             if !part.is_empty() {
                 let _writing = self.lock_outside(epoch, &part)?;
-                has_dropped |= self.table.remove_ranges(&part);
+                self.table.remove_ranges(&part, &mut on_removal);
             }
         }
-        Ok(has_dropped)
+        Ok(())
     }
 
     fn lock_outside(

@@ -206,7 +206,7 @@ impl Local {
         let mut kept = self.writing.lock();
         *kept = None;
         self.snapshots.end_all();
-        self.table.remove_ranges(emptied);
+        self.table.remove_ranges(emptied, |_| ());
         self.skip_to(epoch.layout.cut);
         self.epoch.store(Some(epoch));
         drop(kept);

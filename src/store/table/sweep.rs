@@ -42,31 +42,34 @@ impl Table {
 
     /// Drops all rows that `is_unwanted` selects. It runs under a lock, and must be quick.
     pub(crate) fn remove_all(&self, is_unwanted: impl Fn(&Row<'_>) -> bool) {
-        (0..STRIPES).for_each(|stripe| _ = self.remove_in(stripe, &is_unwanted));
+        (0..STRIPES).for_each(|stripe| self.remove_in(stripe, &is_unwanted, |_| ()));
     }
 
-    /// Drops the rows in these ranges. Returns true if there were any.
-    pub(crate) fn remove_ranges(&self, ranges: &Ranges) -> bool {
-        let stripes = (0..STRIPES).filter(|it| ranges.overlaps(&Ranges::of(points_of(*it))));
-        let removed =
-            stripes.map(|stripe| self.remove_in(stripe, |row| ranges.contains(row.point)));
-        removed.sum::<usize>() > 0
+    /// Drops the rows in these ranges. `on_removal` gets each key, and must not use the table.
+    pub(crate) fn remove_ranges(&self, ranges: &Ranges, mut on_removal: impl FnMut(Key<'_>)) {
+        for stripe in (0..STRIPES).filter(|it| ranges.overlaps(&Ranges::of(points_of(*it)))) {
+            self.remove_in(stripe, |row| ranges.contains(row.point), &mut on_removal);
+        }
     }
 
-    fn remove_in(&self, stripe: usize, is_unwanted: impl Fn(&Row<'_>) -> bool) -> usize {
+    fn remove_in(
+        &self,
+        stripe: usize,
+        is_unwanted: impl Fn(&Row<'_>) -> bool,
+        mut on_removal: impl FnMut(Key<'_>),
+    ) {
         // Another thread may tidy the stripe, which moves its rows, so the lock is held for all of them.
-        let (mut rows, mut removed) = (self.stripe(stripe), 0);
+        let mut rows = self.stripe(stripe);
         for slot in 0..rows.end() {
             if let Some(row) = rows.row_in(slot).filter(&is_unwanted) {
                 self.count_change(None, Some(&row));
                 let (point, bytes) = (row.point, &KeyBytes::from(row.key().bytes));
                 rows.remove(Key { point, bytes });
-                removed += 1;
+                on_removal(Key { point, bytes });
             }
         }
         drop(rows);
         self.tidy(stripe);
-        removed
     }
 
     /// Gives back the memory of the rows that have been removed.

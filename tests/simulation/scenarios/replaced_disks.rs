@@ -12,7 +12,6 @@ use crate::defect::Defect;
 use crate::kernel::{Host, Link, ms, sleep};
 use crate::run::{simulate, simulate_seeds};
 use crate::scene::Scene;
-use crate::seeds::ALL_ON_LOG;
 use crate::story::has_logged;
 
 /// Returns a named cluster of three that has lost power.
@@ -211,7 +210,7 @@ fn a_member_rejoins_after_a_month_in_which_the_others_have_forgotten_its_terms()
         sleep(A_MINUTE);
         scene.start(2);
         scene.finish();
-        assert!(*ALL_ON_LOG || has_logged(2, "discarded 1 key from the data directory"));
+        assert!(has_logged(2, "discarded 1 key from the data directory"));
     });
 }
 

@@ -128,7 +128,7 @@ impl Replay<'_> {
         match record {
             Record::Start(start) => {
                 self.commit_until(start.keep)?;
-                self.table.remove_ranges(&start.emptied);
+                self.table.remove_ranges(&start.emptied, |_| ());
                 self.log = Checkpoint {
                     standing: start.standing,
                     committed: start.cut,
