@@ -239,6 +239,22 @@ fn a_directory_of_the_log_is_used_by_one_process_and_outlasts_a_kill() {
 }
 
 #[test]
+fn the_replies_to_the_waiters_of_one_write_stay_within_the_memory_limit() {
+    let limits = ["--max-work-memory=67108864", "--max-value=2097152"];
+    let stores = Stores::start_on_log(2, &[REDIS, limits].concat());
+    let (node, value) = (&stores.nodes[1], "x".repeat(1_000_000));
+    let mut readers = [(); 100].map(|()| block(node, "XREAD BLOCK 0 STREAMS s 0"));
+    connect(node).call(&format!("XADD s * field {value}"));
+    let replies = readers.each_mut().map(|it| it.receive().unwrap());
+    let served = replies.iter().take_while(|it| it.contains(&value)).count();
+    assert!((10..30).contains(&served), "{served} readers were served");
+    for (reader, reply) in readers.iter_mut().zip(replies).skip(served) {
+        assert!(reply.starts_with("-UNAVAILABLE") && reply.contains("--max-work-memory"));
+        assert!(reader.call("XREAD BLOCK 0 STREAMS s 0").contains(&value));
+    }
+}
+
+#[test]
 fn a_command_with_a_large_reply_takes_effect_once_or_is_refused_under_a_memory_limit() {
     let limits = ["--max-work-memory=67108864", "--max-value=2097152"];
     let stores = Stores::start_on_log(2, &[REDIS, limits].concat());

@@ -23,12 +23,17 @@ pub(super) struct Quota {
     bytes: usize,
     /// What the attempt has asked for in vain, or 0.
     wanted: usize,
+    /// Whether the replies of other commands have taken a part of it.
+    is_shared: bool,
 }
 
 impl Quota {
     pub fn new(bytes: usize) -> Quota {
-        let bytes = bytes.min(MAX_WORKING_BYTES);
-        Quota { bytes, wanted: 0 }
+        Quota {
+            bytes: bytes.min(MAX_WORKING_BYTES),
+            wanted: 0,
+            is_shared: false,
+        }
     }
 
     /// Returns the largest quota that a connection of this node could reserve.
@@ -49,6 +54,12 @@ impl Quota {
         Ok(())
     }
 
+    /// Deducts a reply that stays in memory while further commands run with this quota.
+    pub fn spend(&mut self, bytes: usize) {
+        self.bytes = self.bytes.saturating_sub(bytes);
+        self.is_shared = true;
+    }
+
     /// Ends an attempt. Returns what it has asked for, if its reply is an error that a larger quota may avoid.
     pub fn lack(&mut self, reply: &Reply) -> Option<usize> {
         let wanted = mem::take(&mut self.wanted);
@@ -57,6 +68,9 @@ impl Quota {
 
     /// Returns the error for a command that lacks memory, but cannot wait for it.
     pub fn refusal(&self) -> Reply {
+        if self.is_shared {
+            return Shortage::TimedOut.into();
+        }
         Shortage::TooLarge(self.bytes * COPIES).into()
     }
 }

@@ -34,8 +34,8 @@ pub(crate) struct Native {
 
 /// The Redis port of a node.
 pub(crate) trait Port: Send + Sync {
-    /// Runs the first requests at the leader, and replies to each. Returns their number, which is not 0 if there are
-    /// any. The others get the next frame.
+    /// Runs the first requests at the leader, and replies to each. Returns their number. The others get the next
+    /// frame, which happens to all of them if the replies to waiters have filled this one.
     fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize;
 
     /// Returns the keys that a request names, apart from those that it only overwrites.

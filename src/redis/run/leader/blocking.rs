@@ -67,9 +67,13 @@ impl FrameRun<'_> {
     }
 
     /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.
+    ///
+    /// They share one quota, because every reader of a stream gets a copy of a new entry. The others are refused.
     pub(super) fn serve_waiters(&mut self) {
-        while let Some((key, demands)) = self.observers.waiters.take_ready() {
+        if self.observers.waiters.has_ready() {
             self.use_largest_quota();
+        }
+        while let Some((key, demands)) = self.observers.waiters.take_ready() {
             for demand in &demands {
                 self.serve_queue(&key, demand);
             }
@@ -113,6 +117,8 @@ impl FrameRun<'_> {
             taken_by,
         };
         let message = encode(&Message::Unblocked(result));
+        self.workspace.quota.spend(message.len());
+        self.room = self.room.saturating_sub(message.len());
         self.workspace.messages.push((client.0, message));
     }
 
