@@ -124,6 +124,11 @@ impl Sentinel {
         }
     }
 
+    /// Returns true if this node serves or has just stopped, so that other Sentinels may still send clients here.
+    pub fn may_be_named(&self) -> bool {
+        self.knowledge.lock().health != Health::Down
+    }
+
     /// Returns this node's answer to a member's survey.
     pub fn answer(&self, store: &Engine, name: &[u8]) -> Option<String> {
         (name == self.name.as_bytes()).then(|| self.report(store).to_string())

@@ -13,7 +13,7 @@ use super::redis::resp::Resp;
 use super::redis::{OPTIONS, connect};
 use super::redis_crowds::cluster_of;
 use super::redis_pubsub::assert_closed;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, ONE_LOG};
 use crate::kernel::{Host, Link, address_of, ms, now, sleep};
 use crate::run::{simulate, simulate_seeds};
 
@@ -164,6 +164,27 @@ fn the_sentinels_of_a_minority_attract_no_client() {
         throughout(|| assert!(master_at(minority[0]).is_none_or(|named| named == master)));
         cluster.settle();
         assert_eq!(roles(&hosts).0, master);
+    });
+}
+
+/// Celery's worker reconnects after a closed connection, but exits after an error.
+#[test]
+fn a_master_that_is_cut_off_gives_no_error_while_the_others_still_name_it() {
+    simulate(4, || {
+        let cluster = cluster_of(3, &format!("{SENTINEL} {ONE_LOG}"));
+        let (master, others) = roles(&[1, 2, 3]);
+        cluster.split(&[master], Link::Drops);
+        let began = now();
+        // The last client has asked its Sentinel just before the switch.
+        while now() - began < ms(1_600) {
+            let reply = Resp::new(&connect(master)).try_call("SET k v");
+            assert!(reply.is_err(), "{reply:?}");
+            sleep(ms(20));
+        }
+        assert_ne!(master_at(others[0]).unwrap(), master);
+        sleep(ms(1_000));
+        let reply = Resp::new(&connect(master)).call("SET k v");
+        assert!(reply.contains("cannot reach a majority"), "{reply}");
     });
 }
 

@@ -190,8 +190,10 @@ impl Session {
             (None, Err(error)) => {
                 let why = format!("the leader has not answered: {error}");
                 // The clients of a Sentinel look for the next master only when they lose their connections.
-                let must_fail_over =
-                    self.client.service.sentinel.is_some() && error.may_have_taken_effect();
+                let is_refusing = forwarder.log.local.check_serving().is_err();
+                let must_fail_over = self.client.service.sentinel.as_ref().is_some_and(|it| {
+                    error.may_have_taken_effect() || (is_refusing && it.may_be_named())
+                });
                 let losses = forwarder.fail(error, &self.client, &mut self.output);
                 if losses.has_lost_watch {
                     self.transaction.fail_watch();
