@@ -351,14 +351,13 @@ impl Host for Members {
     }
 
     fn on_change(&self) {
-        let before = self.log.claim().epoch;
-        self.log.follow_consensus();
+        let has_begun = self.log.follow_consensus();
         self.publish_wait();
         let Some(status) = self.agreement.lease_status() else {
             return;
         };
         self.note_addresses(&status);
-        if self.log.claim().epoch != before {
+        if has_begun {
             // Versions and expiry times come from this clock from now on.
             self.node.establish_time();
             Members::log_epoch(&status);

@@ -27,8 +27,9 @@ pub(crate) enum Chore {
 }
 
 impl Log {
-    /// Acts on the latest result of the consensus: begins its epoch, or seals the present one.
-    pub fn follow_consensus(self: &Arc<Self>) {
+    /// Acts on the latest result of the consensus: begins its epoch, or seals the present one. Returns true if this
+    /// call has begun an epoch.
+    pub fn follow_consensus(self: &Arc<Self>) -> bool {
         let (mut begun, mut ended, mut is_refused) = (None, None, false);
         self.step(|state| {
             // The status is read under the lock, so that a slower thread cannot bring an older one.
@@ -57,11 +58,12 @@ impl Log {
             };
         });
         if is_refused {
-            return self.fail(Error::Data(ONLY_COPIES.into()));
+            self.fail(Error::Data(ONLY_COPIES.into()));
+            return false;
         }
         self.has_chore.notify_all();
         let Some(epoch) = begun else {
-            return;
+            return false;
         };
         let former = ended.iter().flat_map(|it| it.locations());
         former
@@ -70,6 +72,7 @@ impl Log {
         if let Some(seat) = epoch.seat.filter(|seat| *seat != epoch.layout.leader) {
             self.spawn("log", move |log| log.follow(&epoch, seat));
         }
+        true
     }
 
     fn begin(&self, state: &mut State, status: &LeaseStatus) -> Option<Arc<Epoch>> {
