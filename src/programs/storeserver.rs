@@ -427,7 +427,7 @@ fn run_on_log(
         None => serve(),
     };
     match served.err().or_else(|| store.log.failure()) {
-        Some(failure) if options.data.is_none() && store.has_keys() => {
+        Some(failure) if options.data.is_none() && store.own_keys() > 0 => {
             let page = |cursor: &_, range: &_| {
                 store
                     .keys

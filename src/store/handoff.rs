@@ -46,7 +46,7 @@ impl LogStore {
     /// Fails if the node gives up while it may have the only copies of some keys.
     pub fn leave(&self) -> Result<(), Error> {
         let first = self.local().epoch();
-        let (held, keys) = (self.held(), self.local().table.keys());
+        let (held, keys) = (self.held(), self.own_keys());
         self.node.leave();
         first.map_or(Ok(()), |first| {
             Handoff {
@@ -66,7 +66,7 @@ impl LogStore {
 
     /// Says what would be lost if the process exited now.
     pub fn at_risk(&self) -> String {
-        let keys = counted(self.local().table.keys(), "key");
+        let keys = counted(self.own_keys(), "key");
         match self.local().epoch().map_or(1, |it| it.fewest_holders) {
             ..=1 => format!("no other node holds the {keys} here"),
             holders => format!(
@@ -138,7 +138,7 @@ impl Handoff<'_> {
                 );
             }
             if store.log.stopped.wait_for(POLL) {
-                return Ok(());
+                return self.give_up("this node has failed");
             }
         }
         info!(
@@ -194,7 +194,7 @@ impl Handoff<'_> {
             "the handoff of {} is not complete: {why}",
             counted(self.keys, "key")
         );
-        let has_keys = self.keys > 0 || self.store.has_keys();
+        let has_keys = self.keys > 0 || self.store.own_keys() > 0;
         if has_keys && self.may_have_only_copy() {
             return Err(Error::Data(text));
         }

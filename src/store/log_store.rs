@@ -1,5 +1,6 @@
 //! `LogStore`: assembles the parts of a node whose store runs on the log, and starts and ends them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -30,6 +31,7 @@ use crate::protocol::PROTOCOL;
 use crate::protocol::databases::DATABASES;
 use crate::protocol::limits::{MAX_COLLECTION, StoreLimits};
 use crate::protocol::placement::ProcessId;
+use crate::protocol::transactions::is_record;
 use crate::protocol::versions::written_at;
 use crate::sys::Instant;
 
@@ -260,15 +262,12 @@ impl LogStore {
         self.log.stop();
     }
 
-    /// Returns true if the table or the tail may have keys.
-    pub fn has_keys(&self) -> bool {
-        self.local().table.keys() > 0
-            || self
-                .log
-                .end()
-                .tail
-                .iter()
-                .any(|it| it.keys().next().is_some())
+    /// Counts the keys of the table, and those that the tail may add. Their writes may have been acknowledged.
+    pub fn own_keys(&self) -> usize {
+        let (table, tail) = (&self.local().table, self.log.end().tail);
+        let named = tail.iter().flat_map(|frame| frame.keys());
+        let new = named.filter(|key| !is_record(key.bytes) && table.version(*key).is_none());
+        BTreeSet::from_iter(new.map(|key| key.bytes)).len() + table.keys()
     }
 
     pub fn lease_status(&self) -> Option<Arc<LeaseStatus>> {

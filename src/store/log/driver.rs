@@ -237,9 +237,12 @@ impl Log {
         self.disk.iter().for_each(Disk::close);
     }
 
-    /// Stops the node, because it cannot go on.
+    /// Stops the node, because it cannot go on. The first reason becomes its result, and later ones are logged.
     pub fn fail(&self, why: Error) {
-        self.failure.lock().get_or_insert(why);
+        match &mut *self.failure.lock() {
+            Some(_) => log::warn!("{why}"),
+            failure => *failure = Some(why),
+        }
         self.stop();
         self.node.endpoint().shutdown().request();
     }

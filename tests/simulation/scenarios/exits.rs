@@ -75,13 +75,16 @@ fn a_leaving_node_whose_only_successor_has_died_lets_nobody_join() {
             "handoff: 0 of 2"
         };
         assert!(eventually(ms(3_000), || has_logged(leaves, words)));
-        scene.kill_with_proof(&[dies]);
-        // On the log, the node knows at once that it is the last one.
-        if !*ALL_ON_LOG {
-            sleep(ms(1_500));
-            scene.start(3);
-            assert_ends(&scene, 3, 3, "is leaving its cluster");
+        // With a proof of the exit, the log's node would know that it is the last one, and end before anybody calls.
+        if *ALL_ON_LOG {
+            scene.kill(dies);
+            assert!(eventually(ms(3_000), || has_logged(leaves, "it is down")));
+        } else {
+            scene.kill_with_proof(&[dies]);
         }
+        sleep(ms(1_500));
+        scene.start(3);
+        assert_ends(&scene, 3, 3, "is leaving its cluster");
         assert_ends(&scene, leaves, 4, "saved 2 keys to");
     });
 }
@@ -373,13 +376,7 @@ fn a_handoff_is_not_called_complete_when_the_others_have_gone_on_without_it() {
         scene.declare_gone(leaves);
         scene.settle_among(&[next, last]);
         scene.resume(leaves);
-        // On the log, the node may learn first that it was declared gone, and then says that.
-        let words = if *ALL_ON_LOG {
-            "saved 2 keys"
-        } else {
-            "the handoff of 2 keys is not complete"
-        };
-        assert_ends(&scene, leaves, 4, words);
+        assert_ends(&scene, leaves, 4, "the handoff of 2 keys is not complete");
     });
 }
 
