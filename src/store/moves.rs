@@ -71,7 +71,7 @@ struct Mover<'a> {
     log: &'a Log,
     epoch: &'a Epoch,
     received: &'a Progress,
-    /// The keys that this node had, and has no more.
+    /// The keys that this chore has dropped for good.
     discarded: Cell<usize>,
     page_delay: Option<Duration>,
 }

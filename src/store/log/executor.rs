@@ -34,8 +34,8 @@ pub(crate) struct Native {
 
 /// The Redis port of a node.
 pub(crate) trait Port: Send + Sync {
-    /// Runs the first requests at the leader, and replies to each. Returns their number. The others get the next
-    /// frame, which happens to all of them if the replies to waiters have filled this one.
+    /// Runs the first requests at the leader, and replies to each. Returns their number, which is 0 if the replies to
+    /// waiters have filled the frame. The others get the next frame.
     fn run(&self, draft: &mut Draft<'_>, requests: &[Received]) -> usize;
 
     /// Returns the keys that a request names, apart from those that it only overwrites.

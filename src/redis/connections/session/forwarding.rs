@@ -192,6 +192,7 @@ impl Session {
                 // The clients of a Sentinel look for the next master only when they lose their connections.
                 let is_refusing = forwarder.log.local.check_serving().is_err();
                 let must_fail_over = self.client.service.sentinel.as_ref().is_some_and(|it| {
+                    // Mutation: `it.may_be_named()` → `false` fails `the_others_still_name_it`.
                     error.may_have_taken_effect() || (is_refusing && it.may_be_named())
                 });
                 let losses = forwarder.fail(error, &self.client, &mut self.output);

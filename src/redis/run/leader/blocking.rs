@@ -68,7 +68,7 @@ impl FrameRun<'_> {
 
     /// Serves the waiters of the keys that have changed. What they take or move may serve further waiters.
     ///
-    /// They share one quota, because every reader of a stream gets a copy of a new entry. The others are refused.
+    /// Every reader of a stream gets a copy of a new entry, so they share one quota. Those beyond it are refused.
     pub(super) fn serve_waiters(&mut self) {
         if self.observers.waiters.has_ready() {
             self.use_largest_quota();
