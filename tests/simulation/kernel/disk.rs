@@ -37,7 +37,7 @@ pub enum Health {
     Failing,
     /// The next one does. Later ones succeed.
     FailingOnce,
-    /// A sync of rows returns without having done anything. No store survives that.
+    /// A sync of rows or of a changed file does nothing, and a power cut loses all of them. No store survives that.
     Lying,
     /// Less than the reserve is free.
     Full,
@@ -185,7 +185,10 @@ impl Disk {
             let file = File::open(path)?;
             let bytes = bytes_of(&file);
             self.wait_for_sync()?;
-            self.synced().contents.insert(inode(&file), (file, bytes));
+            let mut synced = self.synced();
+            if synced.health != Health::Lying || !synced.contents.contains_key(&inode(&file)) {
+                synced.contents.insert(inode(&file), (file, bytes));
+            }
         } else if path.join("lock").exists() {
             let (names, began) = (small_files(&path), now());
             self.wait_for_sync()?;
@@ -230,7 +233,10 @@ impl Disk {
         for (subdirectory, files) in [("", names), ("rows", journals(directory))] {
             for (name, file) in files {
                 let (_, old) = synced.contents.remove(&inode(&file)).unzip();
-                let left = torn(&old.unwrap_or_default(), &bytes_of(&file));
+                let left = match (synced.health, old.unwrap_or_default()) {
+                    (Health::Lying, old) => old,
+                    (_, old) => torn(&old, &bytes_of(&file)),
+                };
                 synced.keep(replace(&directory.join(subdirectory).join(name), &left));
             }
         }
