@@ -66,7 +66,8 @@ impl LogStore {
 
     /// Says what would be lost if the process exited now.
     pub fn at_risk(&self) -> String {
-        let keys = counted(self.own_keys(), "key");
+        // A second signal must not wait for the log's lock, so the tail is left out.
+        let keys = counted(self.local().table.keys(), "key");
         match self.local().epoch().map_or(1, |it| it.fewest_holders) {
             ..=1 => format!("no other node holds the {keys} here"),
             holders => format!(
