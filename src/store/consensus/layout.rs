@@ -164,6 +164,15 @@ impl Claim {
         self.epoch.map(|(identity, _)| identity)
     }
 
+    /// Returns a value that is greater for a sealed node with more recent keys.
+    pub fn recency(&self) -> Option<(bool, Option<Position>)> {
+        let Stage::Sealed(seal) = &self.stage else {
+            return None;
+        };
+        let latest = seal.remains.iter().map(|(position, _)| *position).max();
+        Some((!seal.held.is_empty(), latest))
+    }
+
     /// Returns the node's stage, if it is in this epoch.
     pub fn stage_in(&self, epoch: ConfigurationId) -> Option<&Stage> {
         let (_, own) = self.epoch?;

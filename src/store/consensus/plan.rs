@@ -2,6 +2,7 @@
 //!
 //! This is only policy. Paxos and the lease rules stay safe whichever configuration a node proposes.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::configuration::{
@@ -293,7 +294,14 @@ impl Plan<'_> {
             0 => MAX_VOTING_MEMBERS,
             kept => (2 * kept - 1).clamp(2, MAX_VOTING_MEMBERS),
         };
-        for joiner in self.reports.iter().map(|report| &report.sender) {
+        // All nodes must choose the same joiners, because a barrier may wait for their copies. Those with the most recent
+        // keys go first, because a barrier that has to give up a range continues with the best keys that it finds.
+        let mut reports = self.reports.clone();
+        reports.sort_by_key(|it| {
+            let recency = it.claim.as_ref().and_then(|claim| claim.recency());
+            (Reverse(recency), it.sender.voter)
+        });
+        for joiner in reports.iter().map(|report| &report.sender) {
             let was_absent = self
                 .current
                 .absent
