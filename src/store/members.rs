@@ -163,10 +163,10 @@ impl Members {
                 return Some(Wait::Votes);
             }
             let (ring, state) = (self.node.ring(), self.state.lock());
-            let (met, needed) = (ring.len(), state.founders?);
             if let Some(holder) = state.met_store.clone().filter(|it| !ring.contains(it)) {
                 return Some(Wait::Holders(vec![holder]));
             }
+            let (met, needed) = (ring.len(), state.founders?);
             return (met < needed).then_some(Wait::Founders { met, needed });
         };
         match &status.obstacle {
