@@ -102,6 +102,11 @@ impl Holders {
         self.calls.close_all(location);
     }
 
+    /// Closes the connections that are not in use. If a link has been cut, the next call then takes a detour.
+    pub fn close_idle(&self) {
+        self.calls.close_all_idle();
+    }
+
     /// Returns a run of records or a chunk of a large value.
     pub fn bytes(&self, epoch: &Epoch, to: &Location, topic: Topic) -> Result<Vec<u8>, StoreError> {
         match self.ask((epoch, 0), to, topic)? {

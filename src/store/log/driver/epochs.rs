@@ -101,6 +101,7 @@ impl Log {
         std::mem::take(&mut state.links)
             .values()
             .for_each(|link| link.close());
+        self.holders.close_idle();
         state.epoch = Some(Arc::new(Epoch::new(configuration, me, seat)));
         state.epoch.clone()
     }
