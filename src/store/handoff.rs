@@ -20,7 +20,7 @@ use crate::sys::Instant;
 const POLL: Duration = Duration::from_millis(10);
 
 /// How long the last member waits for a node that is out of service. That node returns as soon as it sees that all
-/// others are leaving, but it looks only between two examinations.
+/// others are leaving, but it looks only between two examinations. Gossip removes a dead node in less time.
 const RECALL_TIME: Duration = Duration::from_secs(12);
 
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
@@ -89,6 +89,7 @@ impl Handoff<'_> {
                 .answers
                 .last_copy()
                 .map_or(began, |at| at.max(began));
+            let may_wait = may_recall || self.is_ring_outdated();
             match store.members.wait() {
                 Some(Wait::OutOfService) if is_any_serving(&store.node) => {
                     info!(
@@ -118,7 +119,7 @@ impl Handoff<'_> {
                     );
                     return Ok(());
                 }
-                _ if self.is_last(&status) && !(may_recall && began.elapsed() < RECALL_TIME) => {
+                _ if self.is_last(&status) && !(may_wait && began.elapsed() < RECALL_TIME) => {
                     return self.end_as_last_node(&epoch);
                 }
                 Some(wait) if served_at.elapsed() > ALONE_TIME => {
@@ -156,6 +157,12 @@ impl Handoff<'_> {
             && !members.iter().any(|it| node.is_down(&it.node.location));
         status.configuration.placement().is_empty()
             || (have_left && self.store.members.wait().is_some())
+    }
+
+    /// Returns true if a node that has died still owns keys that the last member must give to the legacy nodes.
+    fn is_ring_outdated(&self) -> bool {
+        let node = &self.store.node;
+        node.has_legacy() && !node.ring().nodes().all(|it| node.is_legacy(it))
     }
 
     fn end_as_last_node(&self, epoch: &Epoch) -> Result<(), Error> {
