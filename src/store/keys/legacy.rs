@@ -86,7 +86,10 @@ impl Legacy {
         if value.is_empty() && may_be_made_up {
             return Some(Ok(()));
         }
-        let since = local.clock() - age?.as_millis() as i64;
+        if age.is_none() && legacy_owner(&local.node, Key::new(key)).is_none() {
+            return None;
+        }
+        let since = age.map(|age| local.clock() - age.as_millis() as i64);
         Some(
             self.keys
                 .call(&Request::Handover(key.into(), value.into(), since))

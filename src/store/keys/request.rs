@@ -29,9 +29,9 @@ pub(super) enum Request<'a> {
     Snapshot(i64),
     /// Names keys, which the leader then compares with their legacy owners. The reply is a [`Compared`].
     Compare(Vec<ByteBuf>),
-    /// Puts a value, unless the key has been written since this time or is owed to a legacy node. The reply is an
-    /// error or nothing.
-    Handover(&'a Bytes, &'a Bytes, i64),
+    /// Puts a value that may be a legacy node's old one, unless ours is newer. It has the time at which the key has
+    /// moved away from that node, if it has. The reply is an error or nothing.
+    Handover(&'a Bytes, &'a Bytes, Option<i64>),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -19,7 +19,9 @@ use crate::protocol::transactions::is_record;
 use crate::protocol::updates::{Update, increment};
 use crate::protocol::versions::{Entry, Value, written_at};
 use crate::store::legacy::ring::legacy_owner;
-use crate::store::log::{Allowance, Draft, Growth, Native, Received, is_owed, stamp_of};
+use crate::store::log::{
+    Allowance, Draft, Growth, Native, Received, is_owed, is_superseded, stamp_of,
+};
 use crate::store::table::OVERHEAD as ROW_OVERHEAD;
 
 pub(crate) const NATIVE: Native = Native {
@@ -155,14 +157,15 @@ fn take_over(
     draft: &mut Draft<'_>,
     key: Key<'_>,
     value: &[u8],
-    since: i64,
+    since: Option<i64>,
 ) -> Result<(), StoreError> {
-    // A stamp is written after the version that it confirms, and an empty one stands for a deletion.
-    let is_newer = match (get(draft, key)?, stamp_of(draft, key.bytes)) {
-        (Some(ours), stamp) => {
+    // A stamp is written after the version that it confirms, and one without a key stands for a deletion.
+    let is_newer = match (since, get(draft, key)?, stamp_of(draft, key.bytes)) {
+        (None, ..) => is_superseded(draft, key, value),
+        (Some(since), Some(ours), stamp) => {
             written_at(ours.version) >= since || stamp.is_some_and(|it| it.version < ours.version)
         }
-        (None, stamp) => stamp.is_some(),
+        (Some(_), None, stamp) => stamp.is_some(),
     };
     if !is_newer {
         write(

@@ -11,12 +11,16 @@
 //! | names another version or node | any | sends ours, or an empty value for a deletion |
 //! | is current | empty, so it has been lost | sends ours |
 //! | is current, or missing like the value | another one, which a legacy client has put | stores that |
+//!
+//! A stamp also has a digest of the confirmed value. A legacy node that leaves puts its values before this node knows
+//! that it has left, and only the digest tells such a put from a client's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::time::Duration;
 
 use log::debug;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::draft::Draft;
 use crate::base::encoding::encode;
@@ -83,7 +87,8 @@ impl Mirror {
         for key in &changed {
             // Without a stamp, a deleted key would come back from the legacy node.
             if draft.get(Key::new(key)).is_none() {
-                set_stamp(draft, key, Some(Vec::new()));
+                let confirmed = confirmed(draft, key).map_or_else(Vec::new, |it| it.to_vec());
+                set_stamp(draft, key, Some(confirmed));
             }
         }
         self.has_news |= !changed.is_empty();
@@ -205,22 +210,38 @@ impl Visit<'_, '_> {
     }
 
     fn confirm(&mut self, key: Key<'_>) {
-        let confirmed = self
-            .draft
-            .get(key)
-            .map(|entry| stamp(self.owner, entry.version));
+        let stamp =
+            |entry: Entry| [heading(self.owner, entry.version), digest(&self.ours(key))].concat();
+        let confirmed = self.draft.get(key).map(stamp);
         set_stamp(self.draft, key.bytes, confirmed);
     }
 }
 
 /// Returns true if the key has changed since `owner` confirmed it.
 pub(crate) fn is_owed(draft: &Draft<'_>, owner: &Location, key: Key<'_>) -> bool {
-    let confirmed = stamp_of(draft, key.bytes).and_then(|it| it.value);
-    confirmed.as_deref() != draft.get(key).map(|it| stamp(owner, it.version)).as_deref()
+    match (confirmed(draft, key.bytes), draft.get(key)) {
+        (Some(stamp), Some(ours)) => !stamp.starts_with(&heading(owner, ours.version)),
+        (stamp, ours) => stamp.is_some() || ours.is_some(),
+    }
 }
 
-fn stamp(owner: &Location, version: i64) -> Vec<u8> {
+/// Returns true if the key's legacy owner has confirmed this value, and lacks a later change.
+pub(crate) fn is_superseded(draft: &Draft<'_>, key: Key<'_>, value: &[u8]) -> bool {
+    legacy_owner(&draft.local.node, key).is_some_and(|owner| is_owed(draft, &owner, key))
+        && confirmed(draft, key.bytes).is_some_and(|stamp| stamp.ends_with(&digest(value)))
+}
+
+/// Returns the first part of a stamp. The digest follows it.
+fn heading(owner: &Location, version: i64) -> Vec<u8> {
     encode(&(owner.name(), version))
+}
+
+fn digest(value: &[u8]) -> Vec<u8> {
+    xxh3_64(value).to_le_bytes().into()
+}
+
+fn confirmed(draft: &Draft<'_>, key: &[u8]) -> Option<Value> {
+    stamp_of(draft, key)?.value
 }
 
 /// Returns the key of a key's stamp, unless it cannot have one. Our value always prevails then.

@@ -93,6 +93,6 @@ pub(crate) use self::draft::Draft;
 pub(crate) use self::driver::{Chore, Log, OnReply, reply_alone};
 pub(crate) use self::executor::{NAMES_TIME, Native, Port};
 pub(crate) use self::message::{Body, Language};
-pub(crate) use self::mirror::{is_owed, stamp_of};
+pub(crate) use self::mirror::{is_owed, is_superseded, stamp_of};
 pub(crate) use self::room::{Allowance, Growth};
 pub(crate) use super::consensus::layout::Seat;
