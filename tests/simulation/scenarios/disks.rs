@@ -111,7 +111,9 @@ fn a_disk_that_fails_or_stalls_ends_its_node_and_the_others_go_on() {
         let host = hosts[seed as usize / 2 % 3];
         scene.set_disk(host, [Health::Failing, Health::Stalled][seed as usize % 2]);
         scene.put(host);
-        assert_eq!(scene.wait_for_end(host), 4);
+        // A stall ends the node after 30 s. It then waits for up to 5 s for a call that is saving a vote.
+        assert!(eventually(ms(36_000), || scene.end(host).is_some()));
+        assert_eq!(scene.end(host), Some(4));
         scene.finish();
     });
 }

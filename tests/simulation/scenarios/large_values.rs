@@ -166,10 +166,11 @@ fn a_push_that_is_acknowledged_as_a_node_returns_is_on_two_disks() {
         sleep(ms(500));
         cluster.start(returning);
         // The store may refuse the push, or leave its outcome open, for as long as it has only one copy of the list.
-        let (mut client, mut tries) = (Resp::new(&stream), 0);
+        let (mut client, mut tries, began) = (Resp::new(&stream), 0, now());
         let mut reply = client.receive().unwrap();
         while !reply.starts_with(':') {
-            assert!(tries < 20, "{reply}");
+            // Until the returning node has joined, the log refuses at once.
+            assert!(tries < 20 || now() - began < ms(2_000), "{reply}");
             (reply, tries) = (client.call("RPUSH list last"), tries + 1);
         }
         cluster.kill(lost);
