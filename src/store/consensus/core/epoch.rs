@@ -199,8 +199,12 @@ impl Core {
     /// Starts a ballot if this node has waited long enough for other members to reach a decision. `rank` is
     /// the number of running members in reach that have a smaller voter id, and so get their turn first.
     fn begin_ballot_in_turn(&mut self, now: u64, rank: u64, random: u64) {
-        // The wait starts again with every higher ballot, to give that ballot time to finish.
         let ballot = self.paxos.promised;
+        // A ballot never expires. If a member outbid itself, voters with slow disks might never catch up.
+        if ballot.round > 0 && ballot.voter == self.me.voter {
+            return;
+        }
+        // The wait starts again with every higher ballot, to give that ballot time to finish.
         let since = match self.waiting {
             Some((awaited_ballot, since)) if awaited_ballot == ballot => since,
             _ => now,
