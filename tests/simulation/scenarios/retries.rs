@@ -288,8 +288,9 @@ fn a_condition_that_was_not_met_stays_so_when_its_key_moves_or_the_power_fails()
     simulate_seeds(3, |seed| {
         let (mut scene, [joins, old]) = Scene::before_join("--data");
         let mut lock = write(1, &scene.key, Some(b"99"), Some(0));
+        let reply = call(old, |node| node.write_as_primary(Vec::new(), 0)).unwrap();
         // Without a deadline it counts as a retry.
-        lock.deadline = (seed % 3 < 2).then_some(10_000);
+        lock.deadline = (seed % 3 < 2).then_some(reply.clock.unwrap() + 10_000);
         assert_eq!(attempt(old, [lock.clone()])[0].differs, Some(true));
         match seed % 3 {
             0 => scene.delete(old),
