@@ -87,7 +87,8 @@ fn the_only_accuser_collects_a_vote_from_across_a_cut_link() {
         let cluster = Cluster::of(4, "--replicas 2");
         let [primary, bad, _, far] = owners("large");
         cut_link(&cluster, primary, far);
-        assert!(eventually(RECOVERY_TIME, || has_logged(primary, " is cut")));
+        let has_detour = |host| has_logged(host, " is cut");
+        assert!(eventually(RECOVERY_TIME, || has_detour(primary) && has_detour(far)));
         Defect::Network(PacketSize(1_400)).inflict(&cluster, bad);
         let is_written = || client(primary).put(b"large", &[0; 5_000]).is_ok();
         assert!(eventually(RECOVERY_TIME, is_written) && has_logged(bad, WITHDRAWAL));

@@ -48,6 +48,11 @@ impl Log {
                     link.push(Message::Introduction { epoch: name, seat });
                     link.flush();
                     self.serve((epoch, leader), &link, link.reader());
+                    // The fault may lie with the node that has relayed the link.
+                    let relay = dialer.detours().get(epoch.location(leader)).cloned();
+                    if let Some(relay) = relay.filter(|_| !epoch.is_over()) {
+                        self.node.request_review(&relay);
+                    }
                 }
                 Err(e) if e.is_unreachable() => {
                     self.node.report_unreachable(epoch.location(leader), &e)
