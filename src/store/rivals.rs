@@ -87,7 +87,8 @@ impl Rivals {
         }
         Err(Error::Data(format!(
             "{peer} belongs to another store of the same name, which was founded without this node's data \
-             directory. The directory may have the only copies of its keys; stop that store first"
+             directory. The directory may have the only copies of its keys. Save the keys of the other store's nodes with \
+             storedump --local, stop them, move their new directories aside, and start this node first"
         )))
     }
 
