@@ -107,6 +107,12 @@ impl Membership {
         helper: &Location,
         reached: Option<bool>,
     ) {
+        // A helper that is out of service may have been the first to reply, but is the worse relay.
+        let relay = self.cut_links.get(target);
+        let has_faulty_relay = relay.is_some_and(|it| self.faults.contains_key(it));
+        if has_faulty_relay && reached == Some(true) && self.ring.contains(helper) {
+            self.on_cut_link(target, helper);
+        }
         let Some(probe) = self.indirect_probes.get_mut(target) else {
             return;
         };
