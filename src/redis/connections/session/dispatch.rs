@@ -153,7 +153,10 @@ impl Session {
             command.handler,
             Handler::Unsubscribe(_) | Handler::Control(Verb::Quit | Verb::Reset)
         );
-        if ends_messages
+        // A subscription takes a step through the log anyway.
+        let is_ping =
+            self.vouches_for_messages(command) && matches!(command.handler, Handler::Server(_));
+        if (ends_messages || is_ping)
             && self.client.is_subscribed()
             && let Some(forwarder) = &mut self.forwarder
             && forwarder.must_catch_up(self.client.resp)
@@ -162,7 +165,7 @@ impl Session {
         }
         if self.vouches_for_messages(command) {
             if has_log {
-                // A member gets every frame, so it misses no message.
+                // The step through the log follows all earlier messages, or ends the connection.
             } else if effort == Effort::Brief {
                 if !self.store().bus.receiver.review() {
                     return Handled::NeedsWorker;
