@@ -40,7 +40,7 @@ pub(crate) fn evict(log: &Log, cache: &CacheKeys) {
         }
         let Some(epoch) = local
             .epoch()
-            .filter(|_| memory.is_tight(local.table.usage()))
+            .filter(|it| it.seat.is_some() && memory.is_tight(local.table.usage()))
         else {
             memory.set_can_evict(!cache.is_empty());
             continue;
