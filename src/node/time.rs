@@ -60,7 +60,7 @@ impl Node {
 
     /// Synchronizes the time with `peer`, unless this node already has the cluster time. Blocks for one
     /// call.
-    pub(super) fn take_time(&self, peer: &Location) -> Result<(), Error> {
+    pub(crate) fn take_time(&self, peer: &Location) -> Result<(), Error> {
         if self.clock().source != TimeSource::NETWORK
             && let Some(other) = self.clock_of(peer)?
         {

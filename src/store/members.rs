@@ -248,6 +248,21 @@ impl Members {
         self.state.lock().vacated.append(&mut vacated);
     }
 
+    /// Compares a restarted clock with the members' before a new epoch begins. The consensus may be quicker than gossip,
+    /// and one frame from a clock that has jumped forward would let keys expire. Blocks for a call to each.
+    fn take_time(&self) {
+        let known = self.log.claim().epoch.map(|(_, id)| id);
+        let status = self.agreement.lease_status();
+        let Some(status) = status.filter(|it| Some(it.configuration.id) > known) else {
+            return;
+        };
+        let members = status.configuration.members.iter();
+        for member in members.filter(|it| it.voter != status.voter) {
+            // A member that does not answer will compare its clock when it returns.
+            let _ = self.node.take_time(&member.node.location);
+        }
+    }
+
     fn log_epoch(status: &LeaseStatus) {
         let configuration = &status.configuration;
         if let Some(layout) = &configuration.layout {
@@ -351,6 +366,7 @@ impl Host for Members {
     }
 
     fn on_change(&self) {
+        self.take_time();
         let has_begun = self.log.follow_consensus();
         self.publish_wait();
         let Some(status) = self.agreement.lease_status() else {
