@@ -171,10 +171,11 @@ impl Forwarder {
         self.expected.push_back(Expected::Ready(name, reply));
     }
 
-    /// Lets a subscriber get the messages that are on their way before a command's reply. The first call adds an
-    /// empty step and returns true. The command is handled again after the answer, and the second call returns false.
-    pub fn must_catch_up(&mut self, resp: Resp) -> bool {
-        self.has_caught_up = !self.has_caught_up;
+    /// Lets a subscriber get the messages that are on their way before a command's reply. If it `is_behind`, the first
+    /// call adds an empty step and returns true. The command is handled again after the answer, and that call returns
+    /// false.
+    pub fn must_catch_up(&mut self, is_behind: bool, resp: Resp) -> bool {
+        self.has_caught_up = is_behind && !self.has_caught_up;
         if self.has_caught_up {
             self.add(
                 resp,

@@ -149,17 +149,9 @@ impl Session {
         if !self.is_caught_up() && !(has_log && self.is_part_of_transaction(command)) {
             return Handled::AfterPipeline;
         }
-        let ends_messages = matches!(
-            command.handler,
-            Handler::Unsubscribe(_) | Handler::Control(Verb::Quit | Verb::Reset)
-        );
-        // A subscription takes a step through the log anyway.
-        let is_ping =
-            self.vouches_for_messages(command) && matches!(command.handler, Handler::Server(_));
-        if (ends_messages || is_ping)
-            && self.client.is_subscribed()
-            && let Some(forwarder) = &mut self.forwarder
-            && forwarder.must_catch_up(self.client.resp)
+        let is_behind = has_log && self.may_lack_messages(command);
+        if let Some(forwarder) = &mut self.forwarder
+            && forwarder.must_catch_up(is_behind, self.client.resp)
         {
             return Handled::AfterPipeline;
         }
@@ -202,6 +194,21 @@ impl Session {
         match command.handler {
             Handler::Control(verb) => verb != Verb::Quit && verb != Verb::Reset,
             _ => self.transaction.has_begun() && command.runs_at_leader(),
+        }
+    }
+
+    /// Returns true if a command must wait until this node has all messages that the log has so far.
+    fn may_lack_messages(&self, command: &Command) -> bool {
+        match command.handler {
+            Handler::Unsubscribe(_) | Handler::Control(Verb::Quit | Verb::Reset) => {
+                self.client.is_subscribed()
+            }
+            _ if !self.vouches_for_messages(command) => false,
+            // A node without a lease may be about to learn of a gap, which would close the new subscriber.
+            Handler::Subscribe(_) => {
+                !self.client.service.store.has_contact() && self.check_leader().is_ok()
+            }
+            _ => true,
         }
     }
 
