@@ -294,8 +294,8 @@ impl Plan<'_> {
             0 => MAX_VOTING_MEMBERS,
             kept => (2 * kept - 1).clamp(2, MAX_VOTING_MEMBERS),
         };
-        // All nodes must choose the same joiners, because a barrier may wait for their copies. Those with the most recent
-        // keys go first, because a barrier that has to give up a range continues with the best keys that it finds.
+        // All nodes must choose the same joiners, because a barrier may wait for their copies. Joiners with newer keys
+        // go first: if a range has lost its holders, the barrier continues with the newest copy that a member has.
         let mut reports = self.reports.clone();
         reports.sort_by_key(|it| {
             let recency = it.claim.as_ref().and_then(|claim| claim.recency());

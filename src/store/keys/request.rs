@@ -29,8 +29,8 @@ pub(super) enum Request<'a> {
     Snapshot(i64),
     /// Names keys, which the leader then compares with their legacy owners. The reply is a [`Compared`].
     Compare(Vec<ByteBuf>),
-    /// Puts a value that may be a legacy node's old one, unless ours is newer. It has the time at which the key has
-    /// moved away from that node, if it has. The reply is an error or nothing.
+    /// Puts a value that may be a legacy node's old one, unless ours is newer. The third field is the time at
+    /// which the key moved away from that node, or None if the node still owns it. The reply is an error or nothing.
     Handover(&'a Bytes, &'a Bytes, Option<i64>),
 }
 

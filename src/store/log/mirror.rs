@@ -12,8 +12,8 @@
 //! | is current | empty, so it has been lost | sends ours |
 //! | is current, or missing like the value | another one, which a legacy client has put | stores that |
 //!
-//! A stamp also has a digest of the confirmed value. A legacy node that leaves puts its values before this node knows
-//! that it has left, and only the digest tells such a put from a client's.
+//! A stamp also has a digest of the confirmed value. A legacy node hands over its values when it leaves, perhaps
+//! before this node knows that. Only the digest tells such a put from a client's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -37,7 +37,8 @@ pub enum Health {
     Failing,
     /// The next one does. Later ones succeed.
     FailingOnce,
-    /// A sync of rows or of a changed file does nothing, and a power cut loses all of them. No store survives that.
+    /// A sync returns without having saved the rows, or the changes to an existing file. A power cut then loses them.
+    /// No store survives that.
     Lying,
     /// Less than the reserve is free.
     Full,

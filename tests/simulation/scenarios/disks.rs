@@ -111,7 +111,7 @@ fn a_disk_that_fails_or_stalls_ends_its_node_and_the_others_go_on() {
         let host = hosts[seed as usize / 2 % 3];
         scene.set_disk(host, [Health::Failing, Health::Stalled][seed as usize % 2]);
         scene.put(host);
-        // A stall ends the node after 30 s. It then waits for up to 5 s for a call that is saving a vote.
+        // A stall ends the node after 30 s. It then waits for up to 5 s for the calls that the disk holds up.
         assert!(eventually(ms(36_000), || scene.end(host).is_some()));
         assert_eq!(scene.end(host), Some(4));
         scene.finish();
